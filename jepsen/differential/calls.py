@@ -58,7 +58,7 @@ class Turn:
     overlaps: bool = False
 
 
-# At the end of a round, every change has been flushed.
+# At the end of a round, every write has been flushed, or its file has been closed.
 Round = list[Turn]
 
 

@@ -9,6 +9,7 @@ import os
 import subprocess
 import time
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
@@ -51,6 +52,14 @@ def wait_for(what: str, attempt: Callable[[], T | None], despite: Sequence[str] 
 def start(name: str, *command: str) -> "subprocess.Popen[bytes]":
     with open(f"{name}.log", "ab") as log:
         return subprocess.Popen(command, stdout=log, stderr=log)
+
+
+def revocations() -> list[float]:
+    """When a leader revoked the delegations of a silent mount, on the monotonic clock."""
+    logs = (it.read_text(errors="replace") for it in Path().glob("*.log"))
+    lines = (it for log in logs for it in log.splitlines() if "no longer wait for its leases" in it)
+    offset = time.time() - time.monotonic()
+    return [datetime.fromisoformat(it.split()[0]).timestamp() - offset for it in lines]
 
 
 class Mount:
@@ -96,6 +105,10 @@ class Mount:
         command = (self._program, "upgrade", self._point, "--json", "--timeout", "180s")
         wait_for("an upgrade", lambda: self._beside(*command), despite=BUSY)
         self.worker(other_than=before)
+
+    def clear_losses(self, directory: str) -> None:
+        command = (self._program, "losses", f"{self._point}/{directory}", "--clear", "--json")
+        wait_for("the losses to be cleared", lambda: self._beside(*command))
 
     def crash(self) -> None:
         before = self.worker()

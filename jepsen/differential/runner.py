@@ -5,16 +5,14 @@ import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
 
 from .calls import Event, Fault
-from .checker import violation
-from .cluster import Cluster, ClusterError
-from .gate import CrashGate
+from .checker import recovered_late, violation
+from .cluster import Cluster, ClusterError, revocations
 from .program import Hung
 from .report import difference, timeline
 from .scenes import SCENES
@@ -44,6 +42,7 @@ class Tally:
     rounds: int = 0
     calls: int = 0
     crash_errors: int = 0
+    late_recoveries: int = 0
     failures: int = 0
 
 
@@ -56,7 +55,6 @@ class Runner:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._faults: list[Fault] = []
-        self._gate = CrashGate()
         self._over = threading.Event()
         self._tallies = {scene: Tally() for scene in settings.scenes}
         os.umask(0o022)
@@ -85,6 +83,8 @@ class Runner:
                 job.result()
         for scene, it in self._tallies.items():
             counts = f"{it.failures} wrong, {it.crash_errors} reported a crash"
+            if it.late_recoveries:
+                counts += f", {it.late_recoveries} ended by a late recovery"
             say(f"{scene}: {it.calls} calls in {it.rounds} rounds, {counts}")
         kinds = [it.kind for it in self._faults]
         say("faults: " + ", ".join(f"{kinds.count(it)} {it}" for it in FAULTS))
@@ -118,44 +118,42 @@ class Runner:
         earlier = [it for it in self._faults if it.kind == kind == "crash" and it.target == host]
         if earlier and self._over.wait(earlier[-1].began + CRASH_SPACING - time.monotonic()):
             return
-        with self._gate.crashing() if kind == "crash" else nullcontext():
-            fault = Fault(kind, target, time.monotonic())
-            self._faults.append(fault)
-            action()
-            fault.ended = time.monotonic()
+        fault = Fault(kind, target, time.monotonic())
+        self._faults.append(fault)
+        action()
+        fault.ended = time.monotonic()
 
     def _scene(self, scene: str) -> None:
         try:
             for number in itertools.count(1):
                 if self._over.is_set():
                     return
-                name = f"{scene}-{number}"
-                if SCENES[scene].relies_on_close and number % 3:
-                    with self._gate.shelter() as granted:
-                        if granted:
-                            self._episode(scene, name, is_sheltered=True)
-                else:
-                    self._episode(scene, name, is_sheltered=False)
+                syncs = not SCENES[scene].relies_on_close or number % 3 == 0
+                self._episode(scene, f"{scene}-{number}", syncs)
         except Hung as error:
             self._tallies[scene].failures += 1
             say(f"FAILED {scene}: {error}")
         finally:
             self._over.set()
 
-    def _episode(self, scene: str, name: str, is_sheltered: bool) -> None:
-        def is_over() -> bool:
-            return self._over.is_set() or (is_sheltered and self._gate.is_crash_due)
-
+    def _episode(self, scene: str, name: str, syncs: bool) -> None:
+        began = time.monotonic()
         settings, team, tally = self._settings, self._teams[scene], self._tallies[scene]
         history: list[Event] = []
         team.enter(name)
-        drawn = SCENES[scene](f"{settings.seed}/{name}", settings.hosts, not is_sheltered)
-        for turns in drawn.episode(is_over):
+        drawn = SCENES[scene](f"{settings.seed}/{name}", settings.hosts, syncs)
+        for turns in drawn.episode(self._over.is_set):
             events = team.play(turns)
             history += events
             tally.rounds += 1
             tally.calls += sum(it.call.name != "idle" for it in events)
             if wrong := violation(events, self._faults):
+                if not syncs and recovered_late(began, self._faults, revocations()):
+                    tally.late_recoveries += 1
+                    # A rejected name would fail the removals of later episodes.
+                    for mount in self._cluster.mounts.values():
+                        mount.clear_losses(f"work/{name}")
+                    return
                 tally.failures += 1
                 self._report(name, wrong, history)
                 if not settings.keep_going:

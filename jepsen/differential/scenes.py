@@ -302,6 +302,34 @@ class Names(Reopen):
         return self.random.choice(choices) + self.commit()
 
 
+class Outputs(Reopen):
+    """Each program fills a new directory, which nobody else uses until the next stage reads it.
+
+    Meanwhile every mount has closed, unflushed data for a crash to find.
+    """
+
+    files = ("f",)
+
+    def round(self) -> Round:
+        writes: Round = []
+        reads: Round = []
+        for actor in self.writers:
+            directory = self.draw.tag()
+            paths = [f"{directory}/{it}" for it in self.random.choices("xyz", k=5)]
+            calls = [call("mkdir", directory)]
+            for path in paths:
+                flags = self.random.choice(["RDWR", "WRONLY|APPEND", "RDWR|TRUNC"])
+                calls += self.visit(path, f"{flags}|CREAT")
+            # Most of the flush age.
+            writes.append(Turn(actor, [*calls, call("idle", 0.7)], overlaps=bool(writes)))
+            looks = [it for path in paths for it in opened(path, call("read", "new", WHOLE))]
+            reads.append(Turn(self.random.choice(self.writers), looks))
+        return writes + reads
+
+    def _onlooker(self, turn: Turn) -> list[Turn]:
+        return []
+
+
 SCENES: dict[str, type[Scene]] = {
     "locks": Locks,
     "log": Log,
@@ -309,4 +337,5 @@ SCENES: dict[str, type[Scene]] = {
     "ranges": Ranges,
     "reopen": Reopen,
     "names": Names,
+    "outputs": Outputs,
 }

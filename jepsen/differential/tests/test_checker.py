@@ -3,7 +3,7 @@
 import unittest
 
 from differential.calls import Actor, Error, Event, Fault, call
-from differential.checker import violation
+from differential.checker import recovered_late, violation
 from differential.report import difference
 
 A, B, READER = Actor("a", 1), Actor("b", 1), Actor("a", 0)
@@ -37,6 +37,28 @@ class Checker(unittest.TestCase):
         self.rejects_last([WRITE, read(B, EIO, began=2)], CRASH)
         for kind, began in (("upgrade", 2), ("crash", -2), ("crash", 6)):
             self.rejects_last([WRITE, read(A, EIO)], [Fault(kind, "a", began, began + 1)])
+
+    def test_a_crash_loses_no_write_that_was_closed_or_synced(self):
+        for name in ("close", "fsync"):
+            flush = Event(A, call(name, "f"), None, None, 1, 1.5)
+            self.rejects_last([WRITE, flush, read(A, EIO)], CRASH)
+            reopen = Event(A, call("open", "f", "f", "RDONLY"), None, EIO, 2, 4)
+            self.rejects_last([WRITE, flush, reopen], CRASH)
+
+    def test_only_a_close_of_the_writer_between_its_write_and_the_crash_counts(self):
+        for actor, name, began in ((READER, "f", 1), (A, "g", 1), (A, "f", -1), (A, "f", 1.9)):
+            close = Event(actor, call("close", name), None, None, began, began + 0.5)
+            self.assertIsNone(violation([WRITE, close, read(A, EIO)], CRASH))
+
+    def test_a_crash_loses_no_namespace_operation(self):
+        for made in (call("mkdir", "d"), call("open", "f", "f", "WRONLY|CREAT")):
+            self.rejects_last([Event(A, made, None, None, 0, 1), read(A, EIO)], CRASH)
+
+    def test_only_a_revocation_during_a_crash_in_the_episode_is_a_late_recovery(self):
+        self.assertTrue(recovered_late(0, CRASH, [2.5]))
+        self.assertFalse(recovered_late(0, CRASH, [1, 4]))
+        self.assertFalse(recovered_late(2.6, CRASH, [2.5]))
+        self.assertFalse(recovered_late(0, [Fault("upgrade", "a", 2, 3)], [2.5]))
 
     def test_only_a_running_read_may_be_aborted(self):
         self.assertIsNone(violation([read(A, Error("ECONNABORTED"), began=1)], CRASH))

@@ -43,6 +43,8 @@ pub(crate) enum Excuse {
     Nothing,
     /// Uploads fail, and may leave unreferenced objects behind.
     Leaks,
+    /// A mount's worker dies, and loses the writes since each file's last close or fsync.
+    Writes,
     /// A mount dies, pauses or is partitioned, and may lose what was closed before it is back.
     Closes,
 }

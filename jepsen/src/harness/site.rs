@@ -483,7 +483,7 @@ impl Site {
                 Excuse::Leaks => {
                     named("/work/counter-") + named("/work/ledger-") == named("/work/").max(1)
                 }
-                Excuse::Closes => true,
+                Excuse::Writes | Excuse::Closes => true,
             }
     }
 

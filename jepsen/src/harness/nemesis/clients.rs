@@ -81,7 +81,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "crash-mount",
         class: "N16",
         what: "SIGKILL of a mount's worker; its keeper starts another",
-        excuses: Excuse::Closes,
+        excuses: Excuse::Writes,
         needs: Needs::Nothing,
         strike: crash_mount,
     },
@@ -160,9 +160,19 @@ fn hand_off(site: &mut Site, random: &mut StdRng) {
     });
 }
 
+/// How often the running nodes have revoked the delegations of a silent mount.
+fn revocations(site: &Site) -> usize {
+    let nodes = site.cluster.nodes.iter();
+    nodes
+        .filter_map(|node| node.process.as_ref())
+        .map(|node| node.log().matches("no longer wait for its leases").count())
+        .sum()
+}
+
 fn crash_mount(site: &mut Site, random: &mut StdRng) {
     let slot = some_mount(site, random);
     site.broken(format!("the worker of mount {slot} is killed"), |site| {
+        let (from_ms, revoked) = (site.now(), revocations(site));
         let mount = site.mounts[slot].take().expect("it is mounted");
         site.comes_back(|_| mount.crash_worker());
         let crashes = mount.process.log().matches("has crashed").count();
@@ -170,6 +180,10 @@ fn crash_mount(site: &mut Site, random: &mut StdRng) {
         // The keeper would give up at the next one.
         if crashes == CRASHES_SURVIVED {
             end_mount(site, slot, |mount| mount.process.kill());
+        }
+        // To other mounts, a recovery that outlasts the delegations is a partition.
+        if crashes == CRASHES_SURVIVED || revocations(site) > revoked {
+            site.absences.add(from_ms..=site.now());
         }
     });
 }
