@@ -12,7 +12,9 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::base::Base;
 use crate::buffer::batches::Batches;
 use crate::buffer::budget::{Budget, Share};
+use crate::buffer::closed::ClosedData;
 use crate::buffer::extents::ExtentMap;
+use crate::buffer::kept::arena::Facts;
 use crate::buffer::pieces::Pieces;
 use crate::errno::Errno;
 use crate::journal::{Journal, Kind, Mark};
@@ -39,7 +41,7 @@ pub struct Inode {
     pub(crate) was_synced: AtomicBool,
     /// Locked after `state`, never before.
     pub(crate) promise: Mutex<Promise>,
-    /// It is set while a crash would lose data, and changes only under the lock of `state`.
+    /// It is set while data is neither committed nor staged, and changes only under the lock of `state`.
     unsynced: Mutex<Option<Mark>>,
     budget: Arc<Budget>,
 }
@@ -226,7 +228,7 @@ impl Inode {
         StateGuard {
             share: state.share(),
             state,
-            budget: &self.budget,
+            inode: self,
         }
     }
 }
@@ -244,7 +246,7 @@ impl Drop for Inode {
 /// See [`Inode::lock`].
 pub struct StateGuard<'a> {
     state: MutexGuard<'a, InodeState>,
-    budget: &'a Budget,
+    inode: &'a Inode,
     share: Share,
 }
 
@@ -262,11 +264,28 @@ impl std::ops::DerefMut for StateGuard<'_> {
     }
 }
 
+impl StateGuard<'_> {
+    /// Makes the copy of closed data follow whatever has changed under this guard.
+    fn update_kept(&mut self) {
+        let Some(mut kept) = self.state.pieces.kept.take() else {
+            return;
+        };
+        if self.state.pieces.is_empty() {
+            // Before the copy is dropped, because a mark without one counts as a loss.
+            self.inode.mark_synced();
+        } else if self.state.is_held_back() {
+            kept.update(|facts| *facts = self.state.refreshed(*facts));
+            self.state.pieces.kept = Some(kept);
+        }
+    }
+}
+
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
+        self.update_kept();
         let after = self.state.share();
         if after != self.share {
-            self.budget.moved(self.share, after);
+            self.inode.budget.moved(self.share, after);
         }
     }
 }
@@ -317,6 +336,18 @@ impl InodeState {
         match self.mtime {
             Some(0) => -1,
             mtime => mtime.unwrap_or(0),
+        }
+    }
+
+    /// `facts` with the current values of those that can change after a close.
+    pub(crate) fn refreshed(&self, facts: Facts) -> Facts {
+        Facts {
+            base: self.base,
+            mtime: self.mtime_on_wire(),
+            writer: self.writer,
+            // The reply to a truncation resets the size before the buffer is cut.
+            had_content: facts.had_content || self.size_hint > 0,
+            ..facts
         }
     }
 
@@ -469,6 +500,7 @@ pub struct InodeTable {
     shards: Vec<Mutex<HashMap<u64, Arc<Inode>>>>,
     budget: Arc<Budget>,
     ledger: Arc<Ledger>,
+    pub(crate) closed: ClosedData,
 }
 
 const SHARDS: usize = 16;
@@ -498,6 +530,7 @@ impl InodeTable {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             budget,
             ledger,
+            closed: ClosedData::default(),
         }
     }
 

@@ -29,6 +29,7 @@ use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::data::Data;
+use crate::data::write::closed;
 use crate::data::write::flusher::Flusher;
 use crate::kernel::Kernel;
 use crate::outbox::{Fate, Outbox};
@@ -79,6 +80,9 @@ impl Upkeep {
             Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
         }));
         runtime.spawn(Flusher::new(data).run());
+        if let Some(arena) = cx.coherence.inodes.closed.arena() {
+            cx.spawn_until_stop(closed::run_release(arena.clone()));
+        }
         cx.spawn_until_stop(data.appender.clone().run_append_mover());
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_holder_notices());

@@ -41,6 +41,11 @@ impl Tail {
         self.from.is_some_and(|from| from <= start)
     }
 
+    /// Whether the offsets of some appends are not certain before their commit.
+    pub(crate) fn is_floating(&self) -> bool {
+        self.is_shared && self.from.is_some()
+    }
+
     pub(crate) fn is_unanswered(&self) -> bool {
         self.unanswered_to.is_some()
     }

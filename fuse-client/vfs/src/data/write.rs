@@ -6,6 +6,7 @@
 //! - [`segment_ids`]: names for new segments
 //! - [`upload`]: bytes into the bucket; [`pack`]: small ones of all files together
 //! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
+//! - `closed`: takes over the closed data of a crashed worker
 //! - [`stored`]: segments that no commit has named yet
 //! - [`inline`]: which files are stored in the metadata; `appends`: which synced writes are, for a while
 //! - `loss`: counts, logs and saves data that cannot be committed
@@ -17,6 +18,7 @@
 pub(crate) mod appends;
 pub(crate) mod at_end;
 pub(crate) mod backlog;
+pub(crate) mod closed;
 pub mod conflict;
 pub mod flush;
 pub mod flusher;

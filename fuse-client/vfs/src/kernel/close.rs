@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 use heliofs_proto::v1;
 
 use super::Kernel;
+use crate::buffer::kept::arena::Facts;
 use crate::data::handle::FileHandle;
 use crate::errno::FsResult;
-use crate::inode::Inode;
+use crate::inode::{Inode, InodeState};
 
 impl Kernel {
     pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
@@ -34,11 +35,16 @@ impl Kernel {
         if inode.is_linked.load(Ordering::Relaxed) {
             return false;
         }
-        // The delegation may be recalled during either wait.
-        if !(data.backlog.backlog_admits(inode).await
-            && data.reservations.reserve(inode).await
-            && self.may_defer(inode))
-        {
+        if !(data.backlog.backlog_admits(inode).await && data.reservations.reserve(inode).await) {
+            return false;
+        }
+        // Nothing is kept while the file is being truncated, or while a record may yet be discarded.
+        let _staging = match self.cx.coherence.inodes.closed.arena() {
+            Some(_) => Some(inode.staging.lock().await),
+            None => None,
+        };
+        // The delegation may be recalled during any of these waits.
+        if !self.may_defer(inode) {
             return false;
         }
         // Once the fence lease has ended, another region may take over without this data.
@@ -50,10 +56,36 @@ impl Kernel {
         if state.pieces.is_empty() || data.reservations.reservation_of(inode).is_none() {
             return false;
         }
+        if !self.keep(inode, &mut state) {
+            return false;
+        }
         state.early_closes += 1;
         let mut promise = inode.promise.lock();
         (promise.is_closed, promise.is_unacknowledged) = (true, false);
         true
+    }
+
+    /// Makes the dirty data survive a crash of the worker. Returns false if it needs a flush for that.
+    fn keep(&self, inode: &Inode, state: &mut InodeState) -> bool {
+        let Some(arena) = self.cx.coherence.inodes.closed.arena() else {
+            return true;
+        };
+        // The next worker would put appends at the wrong offset, or staged bytes over newer ones.
+        let has_outdated_records = state.committed_beside && !state.records.is_empty();
+        if state.pieces.tail.is_floating() || has_outdated_records {
+            return false;
+        }
+        let facts = state.refreshed(Facts {
+            ino: inode.ino,
+            epoch: self.cx.epoch(),
+            closed_at: self.cx.session.load().seen().seq.max(state.changed_at.seq),
+            ..Facts::default()
+        });
+        let kept = state.pieces.keep(arena, facts);
+        kept.inspect_err(|error| {
+            tracing::debug!(ino = inode.ino, %error, "a close flushes because its data cannot be kept");
+        })
+        .is_ok()
     }
 
     /// Notes whether the file has a name outside its recorded parent. That parent is also wrong

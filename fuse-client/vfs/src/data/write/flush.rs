@@ -511,13 +511,17 @@ impl Data {
                 content.extents.overlay(extent);
             }
         });
+        // Of a record that is being written now, too.
+        let has_records = !state.records.is_empty() || inode.staging.try_lock().is_err();
         for (batch, pieces) in &part.pieces {
-            // Of a record that is being written now, too.
-            let has_records = !state.records.is_empty() || inode.staging.try_lock().is_err();
             if state.pieces.commit(*batch, pieces) && has_records {
                 state.committed_beside = true;
             }
             state.batches.committed(*batch, pieces);
+        }
+        // After a crash, the kept bytes must cover the older ones of a record.
+        if !has_records {
+            state.pieces.forget_committed();
         }
         state.pieces.tail.answered();
         state.pieces.tail.end = End::of(attr);

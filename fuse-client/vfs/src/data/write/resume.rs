@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::FutureExt;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
@@ -40,9 +41,9 @@ pub(crate) async fn reopen(
     }
 }
 
-/// Takes over the records that an earlier mount has staged.
+/// Takes over the records that an earlier mount has staged, and what a crashed worker has kept.
 pub(crate) struct Recovery {
-    data: Arc<Data>,
+    pub(super) data: Arc<Data>,
 }
 
 impl Recovery {
@@ -52,6 +53,11 @@ impl Recovery {
 
     /// See [`crate::Fs::resume`].
     pub(crate) async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
+        self.resume_staged(found).await?;
+        self.resume_closed_files().boxed().await
+    }
+
+    async fn resume_staged(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
         let Some(staging) = &self.data.storage.staging else {
             return Ok(());
         };
@@ -135,10 +141,16 @@ impl Recovery {
             Ok(base) => self.keep_staged(&inode, base, &found),
             Err(why) => self.data.give_over(&inode, why),
         }
-        if inodes.release(&inode, true) && found.is_some() {
-            self.data.cx.session().release(Ino(ino));
-        }
+        self.resume_closed(&inode, &found).await;
+        self.release(&inode, &found);
         Ok(())
+    }
+
+    /// Takes back the recovery's open, or leaves that to the flush.
+    pub(super) fn release(&self, inode: &Inode, found: &Reopened) {
+        if self.data.cx.coherence.inodes.release(inode, true) && found.is_some() {
+            self.data.cx.session().release(Ino(inode.ino));
+        }
     }
 
     /// Leaves records that were taken up to the flusher.
@@ -166,7 +178,17 @@ impl Recovery {
     ) -> Result<(Reopened, Base), ClientError> {
         let session = self.data.cx.session();
         let mut found = reopen(&session, ino, true).await?;
-        if found.is_some() && !session.holds_write_lease(Ino(ino)) {
+        // Such a file stays open, so a second open would bring neither a delegation nor its version.
+        let is_inherited = self
+            .data
+            .cx
+            .coherence
+            .inodes
+            .closed
+            .inherited
+            .lock()
+            .contains_key(&ino);
+        if found.is_some() && !is_inherited && !session.holds_write_lease(Ino(ino)) {
             // The mount that died counted when the hold could have been given; by now its session may have ended.
             session.release(Ino(ino));
             found = reopen(&session, ino, true).await?;
@@ -237,7 +259,7 @@ impl Data {
 
     /// The file, if data can be stored in it that was written over `base` in `epoch`. The commit would tell, too; but until then
     /// programs here would read that data.
-    fn judge(
+    pub(super) fn judge(
         &self,
         base: Base,
         epoch: u64,

@@ -249,6 +249,7 @@ impl Stager {
             state.staged_at = Some(Instant::now());
             if !state.is_unsafe() {
                 inode.mark_synced();
+                state.pieces.kept = None;
             }
             return Ok(Next::Done);
         }
