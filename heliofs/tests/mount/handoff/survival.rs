@@ -169,7 +169,7 @@ fn append_lines(root: &Path) {
     }
 }
 
-/// Crashes the worker twice while the bucket is away, and once more after further appends.
+/// Crashes the worker once, and after further appends twice more while the bucket is away.
 fn assert_closed_files_survive(cluster: &Cluster, mount: Mount, other: &Mount) {
     let (model, directory) = (scratch(), mount.join("d"));
     fs::create_dir(&directory).unwrap();
@@ -180,12 +180,12 @@ fn assert_closed_files_survive(cluster: &Cluster, mount: Mount, other: &Mount) {
         append_lines(root);
     }
     let reader = File::open(directory.join("log")).unwrap();
+    mount.crash_worker();
+    roots.into_iter().for_each(append_lines);
     let outage = Outage::begin(&cluster.directory.join("bucket").join(VOLUME));
     mount.crash_worker();
     mount.crash_worker();
     outage.end();
-    roots.into_iter().for_each(append_lines);
-    mount.crash_worker();
     assert_survived(cluster, &mount, other, "d", model.path());
     assert!(read_at(&reader, 0, 700).unwrap() == noise(700, 0));
     drop(reader);
