@@ -28,6 +28,8 @@ fn a_backup_runs_while_deletions_are_rejected_and_cleans_up_afterwards() {
     wait_for_log(&cluster, "old files of the backup stay");
     mark(&cluster, "second");
     assert_eq!(status(&cluster)["state"], "running");
+    let listed = backup(&cluster, "list", &["--json"]).success().json();
+    assert!(listed["obsolete_files"].as_u64() >= Some(2), "{listed}");
     backup(&cluster, "verify", &[]).success();
 
     // One manifest stays locked, which must not keep the files of earlier checkpoints.
@@ -47,6 +49,30 @@ fn a_backup_runs_while_deletions_are_rejected_and_cleans_up_afterwards() {
         s3.get(&part).is_none().then_some(())
     });
     assert_eq!(stored("checkpoint")[0], locked);
+}
+
+#[test]
+fn an_idle_encrypted_volume_gets_a_checkpoint_beside_the_locked_parts_of_an_interrupted_one() {
+    let (cluster, s3) = (one_node(), OddS3::start(&[]));
+    let first = std::sync::OnceLock::new();
+    s3.gate(move |request, exists| {
+        let (target, changes) = (&request.target, ["PUT", "DELETE"]);
+        let is_locked = exists && target.contains("/.heliofs-backup/");
+        let is_first_manifest =
+            target.contains("/.checkpoint-") && first.get_or_init(|| target.clone()) == target;
+        (changes.contains(&request.method.as_str()) && (is_locked || is_first_manifest))
+            .then_some((403, "AccessDenied"))
+    });
+    let passphrase = cluster.directory.join("passphrase");
+    crate::support::token::keep(&passphrase, "correct horse");
+    let flags = [
+        "--encrypt",
+        "--passphrase-file",
+        passphrase.to_str().unwrap(),
+    ];
+    format(&cluster, &s3, &flags);
+    wait_for_status(&cluster, "a checkpoint", |it| it["state"] == "running");
+    backup(&cluster, "verify", &flags[1..]).success();
 }
 
 #[test]

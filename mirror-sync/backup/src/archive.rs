@@ -98,24 +98,25 @@ impl Archive {
         self.read(name, bytes).await?.ok_or_else(|| missing(name))
     }
 
-    /// Stores a file and returns its size. A name determines its content, so replacing a file is
-    /// harmless, and it repairs a damaged one.
+    /// Stores a file and returns its size. A name determines its entries or records, so replacing a
+    /// file is harmless, and it repairs a damaged one.
+    ///
+    /// Errors: `Occupied` if the bucket keeps other bytes under the name.
     #[doc(hidden)]
     pub async fn write(&self, name: Name, body: &impl Message) -> Result<u64> {
-        let file = encode_file(name, body);
+        let (key, file) = (key(name), encode_file(name, body));
         let bytes = file.len() as u64;
-        match self.bucket.put(&key(name), file).await {
-            // An immutable bucket rejects the repetition of a put whose response was lost.
-            Err(StoreError::Denied { .. }) if self.has_sound(name, bytes).await => {}
-            stored => stored?,
+        let denied = match self.bucket.put(&key, file.clone()).await {
+            Ok(()) => return Ok(bytes),
+            Err(denied @ StoreError::Denied { .. }) => denied,
+            Err(error) => return Err(error.into()),
+        };
+        // An immutable bucket rejects the repetition of a put whose response was lost.
+        match self.bucket.get_about(&key, bytes).await {
+            Ok(found) if found == file => Ok(bytes),
+            Ok(_) => Err(Error::Occupied(denied)),
+            Err(_) => Err(denied.into()),
         }
-        Ok(bytes)
-    }
-
-    /// Whether the file is known to exist, with this size and a valid checksum.
-    async fn has_sound(&self, name: Name, bytes: u64) -> bool {
-        let found = self.bucket.get_about(&key(name), bytes).await;
-        found.is_ok_and(|file| file.len() as u64 == bytes && decode_file::<()>(name, &file).is_ok())
     }
 
     /// Deletes all files of `index`, and the floor, which must not outlive them.

@@ -89,6 +89,13 @@ impl Contents {
         self.index.windows(self.horizon())
     }
 
+    /// The number of files that the writer has yet to delete: expired ones and replaced catalogs.
+    pub fn obsolete_files(&self) -> u64 {
+        let newest = self.index.catalogs().next_back();
+        let replaced = self.index.catalogs().filter(|it| Some(*it) != newest);
+        (replaced.count() + self.index.expired(self.horizon().position).len()) as u64
+    }
+
     /// The first and last moments that could be restored when the catalog was written.
     pub(crate) fn promised(&self) -> impl Iterator<Item = (Point, Point)> {
         let point = |it: &Option<v1::Moment>| it.as_ref().map(Point::from).unwrap_or_default();

@@ -39,6 +39,9 @@ pub enum Error {
     /// This machine failed, for example because its disk is full.
     #[error("{0}")]
     Local(String),
+    /// The bucket has other bytes under a file's name, and does not let them be replaced.
+    #[error("a file of the backup exists with other content and cannot be replaced: {0}")]
+    Occupied(StoreError),
 }
 
 fn summary(problems: &[String]) -> String {

@@ -20,6 +20,9 @@ pub struct Listed {
     pub marks: Vec<Mark>,
     /// The size of the files.
     pub bytes: u64,
+    /// The expired files and replaced catalogs in the backup's current bucket. They accumulate
+    /// while that bucket rejects deletions.
+    pub obsolete_files: u64,
 }
 
 /// Reads the names of the backup's files. This needs no key.
@@ -34,6 +37,7 @@ pub async fn list(
 ) -> Result<Listed> {
     let found = Found::locate(origin, options).await?;
     let mut parts = vec![found.current().await.map_err(failure)?];
+    let obsolete_files = parts[0].contents.obsolete_files();
     parts.extend(found.former(progress).await);
     let (mut windows, mut marks, mut bytes) = (Vec::new(), Vec::new(), 0);
     for part in parts {
@@ -52,5 +56,6 @@ pub async fn list(
         windows,
         marks,
         bytes,
+        obsolete_files,
     })
 }

@@ -187,7 +187,7 @@ async fn a_floor_that_is_damaged_or_too_high_is_ignored() {
 }
 
 #[tokio::test]
-async fn a_rejected_overwrite_succeeds_only_if_the_stored_file_is_sound() {
+async fn a_rejected_overwrite_succeeds_only_if_the_stored_file_is_the_same() {
     let (archive, store) = archive_with(&[]);
     store.lock().rejects_overwrites = true;
     let (name, body) = (
@@ -199,9 +199,16 @@ async fn a_rejected_overwrite_succeeds_only_if_the_stored_file_is_sound() {
     );
     let bytes = archive.write(name, &body).await.unwrap();
     assert_eq!(archive.write(name, &body).await.unwrap(), bytes);
+    let other = BackupManifest {
+        parts: 4,
+        end: None,
+    };
+    assert_eq!(encode_file(name, &other).len() as u64, bytes);
+    let error = archive.write(name, &other).await.unwrap_err();
+    assert!(matches!(error, Error::Occupied(_)));
     store.lock().set(name, Some(vec![0; bytes as usize]));
     let error = archive.write(name, &body).await.unwrap_err();
-    assert!(matches!(error, Error::Store(StoreError::Denied { .. })));
+    assert!(matches!(error, Error::Occupied(_)));
 
     record_floor(&archive, &files_from(0, 2000)).await;
     record_floor(&archive, &files_from(0, 4000)).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use blockstore::AgeKey;
 use bytes::Bytes;
 use heliofs_proto::ids::{Position, VolumeId};
-use heliofs_proto::v1::{BackupManifest, BackupPieces, BackupRecords, CopyEnd};
+use heliofs_proto::v1::{BackupManifest, BackupPieces, BackupRecords, CopyEnd, retain::Change};
 use meta_core::keys;
 use meta_core::records::{HeadRecord, Record};
 use meta_leader::clock::now;
@@ -54,6 +54,19 @@ pub(super) fn is_due(writer: &Writer<'_>, retention: i64) -> bool {
 
 /// Takes a checkpoint. It exists once its manifest does.
 pub(super) async fn take(writer: &Writer<'_>) -> Result {
+    match store(writer).await {
+        // An immutable bucket keeps the parts of an earlier attempt at this position. Encrypted
+        // ones differ each time, and the leader cannot read them. An idle volume would never get
+        // other names, so this command moves the position. It changes no existing horizon.
+        Err(Error::Occupied(_)) => {
+            writer.retain(Change::Begin(true)).await?;
+            store(writer).await
+        }
+        stored => stored,
+    }
+}
+
+async fn store(writer: &Writer<'_>) -> Result {
     let (source, volume) = (&writer.term.source, writer.job.volume);
     let turn = writer.term.checkpoints.acquire().await;
     let turn = turn.map_err(Error::local)?;
