@@ -9,7 +9,7 @@ use heliofs_cache::Volume;
 use heliofs_cache::server::{Gate, Keeper, Quota, Right};
 use heliofs_proto::ids::SegmentId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{PREFIX, UUID, VOLUME, object, open, populate};
 use crate::server::Server;
@@ -26,21 +26,26 @@ async fn read(server: &Server, id: u64) -> Outcome {
     let proxy =
         heliofs_cache::Server::open(cache.path(), Quota::Bytes(1 << 30), Default::default())
             .unwrap();
+    let (stop, released) = (CancellationToken::new(), CancellationToken::new());
+    let cluster = Cluster {
+        _in_use: released.clone().drop_guard(),
+    };
     proxy.set_volumes([Arc::new(Volume {
         name: PREFIX.to_owned(),
         id: VOLUME,
         own: open(server, "own")?,
-        gate: Gate::new(Arc::new(Cluster)),
+        gate: Gate::new(Arc::new(cluster)),
         second: Some((open(server, "source")?, format!("{UUID}-source"))),
     })]);
     let (mut mount, accepted) = tokio::io::duplex(1 << 16);
-    tokio::spawn(proxy.serve(OneConnection(Some(accepted)), CancellationToken::new()));
+    tokio::spawn(proxy.serve(OneConnection(Some(accepted)), stop.clone()));
     let request = format!("GET /{PREFIX}/{id:x} HTTP/1.1\r\nConnection: close\r\n\r\n");
     mount.write_all(request.as_bytes()).await.unwrap();
     let mut response = Vec::new();
     mount.read_to_end(&mut response).await.unwrap();
-    // Paused time advances only after blocking tasks, so no write to the cache outlives this.
-    tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    // A write to the cache keeps the volume in use, and must end before its directory is removed.
+    stop.cancel();
+    released.cancelled().await;
 
     let aborted = || Err(Failure::Error("the proxy aborted its response".to_owned()));
     let Some(end) = response.windows(4).position(|it| it == b"\r\n\r\n") else {
@@ -89,7 +94,9 @@ fn a_proxy_uploads_a_dirty_segment_and_finds_it_stored() {
 }
 
 /// Lets everybody read.
-struct Cluster;
+struct Cluster {
+    _in_use: DropGuard,
+}
 
 impl Keeper for Cluster {
     fn own(&self) -> String {
