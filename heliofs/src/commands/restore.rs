@@ -72,10 +72,13 @@ fn select(options: &mut Options) -> Outcome<(Target, Choice)> {
     let (access, word) = (&options.access, options.url.as_str());
     let choice = Choice::parse(&options.what)?;
     let name = Name::of_deleted(word)?;
-    if !matches!(name, Name::Path(_)) {
+    let Name::Path(local) = &name else {
         return Ok((access.target(word, None)?, choice));
-    }
-    if options.what.iter().any(|it| it.starts_with('/')) {
+    };
+    // Before HOUR/NAME, a mount point only names the volume. As a path, it would select everything.
+    let is_from_root =
+        |it: &String| it.starts_with('/') || it.contains('/') && local.is_mount_point();
+    if options.what.iter().any(is_from_root) {
         return Ok((root_before_paths(access, name)?, choice));
     }
     let (target, inside) = in_mount(access, word, Intent::Manage)?;

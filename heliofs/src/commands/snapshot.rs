@@ -1,5 +1,7 @@
 //! `heliofs snapshot`: creates, lists and removes read-only copies of directories.
 
+use std::path::Path;
+
 use clap::{Args, Subcommand};
 use heliofs_admin::volume::snapshot;
 
@@ -7,9 +9,9 @@ use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::{show_size, show_time};
-use crate::target::connect::Access;
-use crate::target::paths::{in_one_volume, volume};
-use crate::target::resolve::Intent;
+use crate::target::connect::{Access, Target};
+use crate::target::paths::{Place, in_one_volume, volume, volume_and_part};
+use crate::target::resolve::{Intent, Name};
 use crate::volume::print_result;
 
 /// What to do with snapshots.
@@ -117,10 +119,35 @@ async fn list(options: ListOptions, json: bool) -> Outcome {
 
 async fn remove(options: RemoveOptions, json: bool) -> Outcome {
     snapshot::require_root()?;
-    let target = volume(&options.access, &options.place, Intent::Manage)?;
+    let place = Name::of_path(&options.place)?;
+    let (target, part) = volume_and_part(&options.access, place, Intent::Manage)?;
+    if let Some(part) = part {
+        expect_within(&target, &part, &options.names).await?;
+    }
     let removed = snapshot::remove(&target, &options.names).await?;
     if json {
         return print_result(&removed);
     }
     Ok(())
+}
+
+/// All tenants share the names of snapshots, so a mount of one `part` must not reach another's.
+async fn expect_within(target: &Target, part: &Place, names: &[String]) -> Outcome {
+    let top = Path::new("/").join(&part.inside);
+    let all = snapshot::list(target, false).await?;
+    let mut named = all.iter().filter(|it| names.contains(&it.name));
+    let Some(other) = named.find(|it| !Path::new(&it.source).starts_with(&top)) else {
+        return Ok(());
+    };
+    Err(Failure::usage(format!(
+        "the source of the snapshot `{}` is {}, but the mount of {} shows only {}",
+        other.name,
+        other.source,
+        part.shown,
+        top.display()
+    ))
+    .hint(format!(
+        "if you mean that snapshot, write {} instead of the path",
+        target.url
+    )))
 }

@@ -76,26 +76,37 @@ pub(crate) fn volume(access: &Access, word: &str, intent: Intent) -> Outcome<Tar
     Name::of_path(word)?.resolve(access, intent)?.target(None)
 }
 
+/// The volume of `name`. If that is a path in a mount that starts at another directory than the
+/// token, it also returns that directory.
+pub(crate) fn volume_and_part(
+    access: &Access,
+    name: Name,
+    intent: Intent,
+) -> Outcome<(Target, Option<Place>)> {
+    let resolved = name.resolve(access, intent)?;
+    let Name::Path(mut local) = name else {
+        return Ok((resolved.target(None)?, None));
+    };
+    (local.present, local.missing) = Default::default();
+    let (target, mut places) = translate(&resolved, &[*local])?;
+    let part = places.pop().filter(|it| !it.inside.as_os_str().is_empty());
+    Ok((target, part))
+}
+
 /// The volume that paths from its root follow. A mount that starts at another directory than the
 /// token is rejected, because such a path could start at either.
 pub(crate) fn volume_before_paths(access: &Access, name: Name, intent: Intent) -> Outcome<Target> {
-    let resolved = name.resolve(access, intent)?;
-    let Name::Path(mut local) = name else {
-        return resolved.target(None);
-    };
-    (local.present, local.missing) = Default::default();
-    let (target, places) = translate(&resolved, &[*local])?;
-    let Place { shown, inside } = &places[0];
-    if inside.as_os_str().is_empty() {
+    let (target, part) = volume_and_part(access, name, intent)?;
+    let Some(Place { shown, inside }) = part else {
         return Ok(target);
-    }
+    };
     Err(Failure::usage(format!(
         "the path is ambiguous, because the mount of {shown} shows only /{}",
         inside.display()
     ))
     .hint(format!(
         "write one path in the mount, or {} and a path in the volume",
-        resolved.url
+        target.url
     )))
 }
 

@@ -195,6 +195,9 @@ async fn put_back(
 ) -> Result<Restored> {
     let (removals, paths) = read(session, choice.names_things()).await?;
     let mut plan = plan(target, session, &removals, &paths, choice).await?;
+    for word in choice.unmatched(&removals, &paths) {
+        progress.note(&format!("warning: `{word}` selects nothing in the trash"));
+    }
     let bar = progress.stage("restore", plan.steps.len() as u64, Unit::Items);
     let restored = back::carry_out(session, &removals, &mut plan, &*bar).await?;
     let left = plan.stays.iter().map(|(at, why)| Left {

@@ -163,6 +163,43 @@ fn a_path_after_a_mount_point_selects_only_that_path() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn restore_neither_ignores_nor_widens_its_second_argument() {
+    let site = Site::start();
+    let admin = |words: &str| site.admin(words, &site.whole.path);
+    for name in ["a", "b"] {
+        let file = fs::File::create(site.whole.join(name)).unwrap();
+        file.sync_all().unwrap();
+    }
+    admin("rmr @/a @/b").success();
+    assert_fails(admin("restore @/a m/b --put-back"), 2, "`m/b` is neither");
+
+    let listed = admin("restore @/a").success().json();
+    let removal = listed[0]["removal"].as_str().unwrap();
+    let one = admin(&format!("restore @ {removal} --put-back"));
+    assert_eq!(one.success().json()["restored"], 1);
+
+    let said = admin("restore @ /b /c --put-back").success().err;
+    assert!(said.contains("`/c` selects nothing"), "{said}");
+    assert!(!said.contains("`/b`"), "{said}");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_of_one_directory_does_not_remove_the_snapshots_of_another() {
+    let site = Site::start();
+    let ((ann, _), anna) = (site.tenant("ann"), site.subdir("anna"));
+    for (mount, name) in [(&ann, "one"), (&anna, "two")] {
+        let create = format!("snapshot create @ --name {name}");
+        site.admin(&create, &mount.path).success();
+    }
+    let remove = |mount: &Mount| site.admin("snapshot rm @ one two", &mount.path);
+    assert_fails(remove(&ann), 2, "`two` is /anna,");
+    assert_fails(remove(&anna), 2, "`one` is /ann,");
+    remove(&site.whole).success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_does_not_name_its_root_is_identified_or_rejected() {
     let site = Site::start();
     let (ann, _) = site.tenant("ann");

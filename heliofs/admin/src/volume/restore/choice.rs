@@ -33,8 +33,14 @@ impl Choice {
                 choice
                     .paths
                     .push(parts.map(|part| format!("/{part}")).collect());
-            } else if word.contains('/') {
+            } else if word.split_once('/').is_some_and(|(hour, _)| is_hour(hour)) {
                 choice.removals.push(word.clone());
+            } else if word.contains('/') {
+                let why =
+                    format!("`{word}` is neither HOUR/NAME nor a path from the volume's root");
+                return Err(Error::usage(why).hint(
+                    "run the command once for each path in a mount, or write META-URL /PATH /PATH",
+                ));
             } else if word.starts_with(|first: char| first.is_ascii_digit()) {
                 choice.hours.push(word.clone());
             } else {
@@ -92,6 +98,18 @@ impl Choice {
         chosen
     }
 
+    /// The named paths and removals that match nothing in the trash.
+    pub(super) fn unmatched(&self, removals: &[Removal], paths: &[Option<String>]) -> Vec<String> {
+        let chosen = self.choose(removals, paths);
+        let (mut unmatched, mut ids) = (self.paths.clone(), self.removals.clone());
+        for at in chosen {
+            unmatched.retain(|above| paths[at].as_ref().is_none_or(|it| !is_below(it, above)));
+            ids.retain(|id| *id != removals[at].id());
+        }
+        unmatched.extend(ids);
+        unmatched
+    }
+
     /// The tree that a named path was removed with.
     pub(super) fn tree_around<'a>(
         &self,
@@ -105,6 +123,11 @@ impl Choice {
         });
         around.map(|(removal, _)| removal)
     }
+}
+
+/// Whether `name` has the form of `2026-11-22-07`.
+fn is_hour(name: &str) -> bool {
+    name.replace(|it: char| it.is_ascii_digit(), "0") == "0000-00-00-00"
 }
 
 fn is_below(path: &str, above: &str) -> bool {
@@ -160,7 +183,9 @@ mod tests {
         assert_eq!(chosen(&["/a/doc", "2026-11-22-07"]), [0, 1]);
         assert_eq!(chosen(&["2026-11-22-07/1-12-doc"]), [0]);
         assert_eq!(chosen(&["/"]), [1, 2, 3]);
-        assert!(Choice::parse(&["doc".to_owned()]).is_err());
+        for word in ["doc", "m/b", "./m/b", "2026/b"] {
+            assert!(Choice::parse(&[word.to_owned()]).is_err(), "{word}");
+        }
     }
 
     #[test]
