@@ -1,6 +1,6 @@
 //! The flags that name a bucket's type and its credentials.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use blockstore::object::backend::service_account;
 use clap::{Args, ValueEnum};
@@ -45,6 +45,29 @@ impl Storage {
             Some(other) => other.into(),
             None => StorageKind::of_address(address).unwrap_or(bare.into()),
         }
+    }
+
+    /// As [`Storage::infer`], for commands that create a directory by default. `s3.example/data` is
+    /// a valid new directory, so it only gets a warning, unless credentials show that it is a URL.
+    pub(crate) fn infer_new(
+        given: Option<Self>,
+        address: &str,
+        has_keys: bool,
+    ) -> Outcome<StorageKind> {
+        let first = address.split('/').next().unwrap_or_default();
+        let is_bare = given.is_none() && StorageKind::of_address(address).is_none();
+        // `place` rejects a host with a port.
+        let is_host = first.contains('.') && !first.contains([':', '?']);
+        if is_bare && is_host && !Path::new(first).exists() {
+            let hint = "begin a URL with `https://`, or a directory of that name with `./`";
+            // Unlike the AWS_* variables, this one cannot be meant for another program.
+            if has_keys || std::env::var("HELIOFS_ACCESS_KEY").is_ok_and(|it| !it.is_empty()) {
+                let why = format!("the bucket at `{first}` has credentials, but no scheme");
+                return Err(Failure::usage(why).hint(hint));
+            }
+            eprintln!("warning: `{first}` is taken for a new local directory; {hint}");
+        }
+        Ok(Self::infer(given, address, Self::File))
     }
 }
 
@@ -267,6 +290,17 @@ fn is_temporary(access_key: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_name_with_credentials_is_not_taken_for_a_directory() {
+        for address in ["s3.example/data", "data.s3.example", "127.0.0.1/data"] {
+            assert!(Storage::infer_new(None, address, true).is_err());
+            assert!(Storage::infer_new(Some(Storage::File), address, true).is_ok());
+        }
+        for address in ["", "data/v1.0", "./s3.example/data", "https://s3.example/b"] {
+            assert!(Storage::infer_new(None, address, true).is_ok(), "{address}");
+        }
+    }
 
     #[test]
     fn the_address_decides_unless_it_is_a_bare_name_or_the_flag_is_given() {

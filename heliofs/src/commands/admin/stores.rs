@@ -109,7 +109,7 @@ impl Create {
         let cluster = self.place.cluster()?;
         let region = self.region_code.as_deref();
         self.provider.check(&cluster, region).await?;
-        let kind = Storage::infer(self.storage, &self.bucket, Storage::File);
+        let kind = Storage::infer_new(self.storage, &self.bucket, self.keys_file.is_some())?;
         let (access_key, secret_key) = match (kind, &self.keys_file) {
             (StorageKind::File, Some(_)) => {
                 return Err(Failure::usage("a directory needs no credentials"));
