@@ -155,6 +155,11 @@ fn print(volume: VolumeInfo) -> Outcome {
         ("capacity", show_limit(volume.capacity_bytes, show_size)),
         ("inodes", show_limit(volume.inodes, |n| n.to_string())),
         ("fence store", volume.fence_store.unwrap_or_default()),
+        ("fence encryption", volume.fence_sse.unwrap_or_default()),
+        (
+            "fence KMS key",
+            volume.fence_sse_kms_key.unwrap_or_default(),
+        ),
         (
             "read-only because",
             volume.not_writable_because.unwrap_or_default(),

@@ -68,6 +68,10 @@ pub struct VolumeInfo {
     pub core_level: u32,
     /// The address of the fence store.
     pub fence_store: Option<String>,
+    /// The server-side encryption in the fence store: `AES256` or `aws:kms`.
+    pub fence_sse: Option<String>,
+    /// The fence store's KMS key, or its encryption scope on Azure.
+    pub fence_sse_kms_key: Option<String>,
     /// Why the volume is fenced in this cluster.
     pub read_only_because: Option<String>,
     /// The bucket's access key. It is empty if each mount finds its own credentials.
@@ -93,7 +97,7 @@ impl From<&Volume> for VolumeInfo {
     fn from(volume: &Volume) -> Self {
         let storage = volume.storage.clone().unwrap_or_default();
         let settings = volume.settings.unwrap_or_default();
-        let fence = volume.fence.clone();
+        let fence = volume.fence.clone().map(|it| it.store.unwrap_or_default());
         let layout = Layout::of(&storage.storage);
         Self {
             id: volume.id,
@@ -123,7 +127,9 @@ impl From<&Volume> for VolumeInfo {
             trash_days: settings.trash_days,
             deletion_grace_seconds: settings.deletion_grace_seconds,
             core_level: settings.core_level,
-            fence_store: fence.map(|fence| fence.store.unwrap_or_default().bucket),
+            fence_sse: fence.as_ref().and_then(|it| unless_empty(&it.sse)),
+            fence_sse_kms_key: fence.as_ref().and_then(|it| unless_empty(&it.sse_kms_key)),
+            fence_store: fence.map(|it| it.bucket),
             read_only_because: unless_empty(&volume.fenced),
             access_key: storage.access_key,
             read_only_access_key: storage.read_only_credentials.unwrap_or_default().access_key,
@@ -173,6 +179,7 @@ mod tests {
                 "capacity_bytes": 0, "inodes": 0, "trash_days": 0, "deletion_grace_seconds": 0,
                 "core_level": 0, "fence_store": null, "read_only_because": null,
                 "shards": 1, "sse": null, "sse_kms_key": null, "storage_class": null,
+                "fence_sse": null, "fence_sse_kms_key": null,
             })
         );
     }
