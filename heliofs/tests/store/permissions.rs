@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::support::faults::Request;
-use crate::support::odd_s3::OddS3;
+use crate::support::mirror::{catch_up, mirror_of, wait_complete};
+use crate::support::odd_s3::{Habit, OddS3};
 use crate::support::{Cluster, Ran, scratch};
 
 const MANUAL: &str = include_str!("../../../docs/guide/buckets.md");
@@ -52,6 +53,12 @@ fn needs(request: &Request, exists: bool) -> Vec<(&'static str, String)> {
         (_, "") => vec![("another action on the bucket", bucket)],
         ("GET" | "HEAD", _) if exists => vec![("s3:GetObject", object), ("kms:Decrypt", kms)],
         ("GET" | "HEAD", _) => vec![("s3:GetObject", object), ("s3:ListBucket", bucket)],
+        ("DELETE", _) if query.contains("uploadId") => vec![("s3:AbortMultipartUpload", object)],
+        _ if query.contains("uploadId") => vec![
+            ("s3:PutObject", object),
+            ("kms:GenerateDataKey", kms.clone()),
+            ("kms:Decrypt", kms),
+        ],
         ("DELETE", _) => vec![("s3:DeleteObject", object)],
         _ => vec![("s3:PutObject", object), ("kms:GenerateDataKey", kms)],
     }
@@ -83,7 +90,10 @@ impl Account {
                     && policy.iter().any(|it| grants(it, action, resource))
             });
             let is_plain = !head.contains("x-amz-server-side-encryption: aws:kms");
-            if !is_allowed || request.method == "PUT" && is_plain {
+            // The parts of an upload get the encryption that it began with.
+            let creates = matches!(request.method.as_str(), "PUT" | "POST")
+                && !request.target.contains("uploadId");
+            if !is_allowed || creates && is_plain {
                 return Some((403, "AccessDenied"));
             }
             // Every object of the mock has the ETag "x".
@@ -100,10 +110,14 @@ impl Account {
     }
 
     fn run(&self, policy: &str, line: &str) -> Ran {
-        let line = line.replace("META", &self.cluster.volume_url("vol"));
+        self.run_at(&self.cluster, policy, line)
+    }
+
+    fn run_at(&self, cluster: &Cluster, policy: &str, line: &str) -> Ran {
+        let line = line.replace("META", &cluster.volume_url("vol"));
         let line = line.replace("STORE/", &self.s3.url(""));
         let words: Vec<_> = line.split(' ').collect();
-        self.cluster.run_with(&words, |command| {
+        cluster.run_with(&words, |command| {
             command.env("HELIOFS_ACCESS_KEY", policy);
             command.env("HELIOFS_SECRET_KEY", "secret");
         })
@@ -142,6 +156,55 @@ fn the_documented_policies_are_enough_for_a_volume_its_backup_and_sync() {
 }
 
 #[test]
+fn the_documented_policy_is_enough_to_abort_and_to_complete_a_multipart_upload() {
+    let (account, source) = (Account::with_volume(), scratch());
+    let content = vec![1; (8 << 20) + 1];
+    fs::write(source.path().join("large"), &content).unwrap();
+    let source = source.path().display();
+    let upload = format!("sync {source}/ STORE/copy/team/vol/ --sse kms");
+    let s3 = &account.s3;
+    s3.set(&[Habit::Forbids("POST /copy/team/vol/large?uploadId")]);
+    let ran = account.run("read-write", &upload);
+    assert!(
+        ran.code == 1 && !ran.err.contains("cannot abort"),
+        "{ran:?}"
+    );
+    let abort = "DELETE /copy/team/vol/large?uploadId";
+    assert!(s3.take_heads().iter().any(|it| it.starts_with(abort)));
+    s3.set(&[]);
+    account.run("read-write", &upload).success();
+    assert!(s3.get("copy/team/vol/large") == Some(content));
+}
+
+#[test]
+fn the_documented_policies_are_enough_for_a_mirror_and_for_destroy() {
+    let (account, files) = (Account::with_volume(), scratch());
+    fs::write(files.path().join("file"), vec![1; 100_000]).unwrap();
+    let fill = format!("sync {}/ META/", files.path().display());
+    // An upload of the backup could otherwise arrive after `destroy` has listed the bucket.
+    for line in ["backup rm META --yes", &fill] {
+        account.run("read-write", line).success();
+    }
+    let source = &account.cluster;
+    let mirror = mirror_of(source, &source.url(), 1, &[]);
+    catch_up(source, &mirror, "vol");
+    for line in [
+        "mirror bucket META --bucket STORE/replica/team --sse kms",
+        "mirror worker META --once --access-key2 read-only --secret-key2 secret",
+    ] {
+        account.run_at(&mirror, "read-write", line).success();
+    }
+    wait_complete(source, &mirror, "vol");
+    for (cluster, bucket) in [(&mirror, "replica/"), (source, "data/")] {
+        let has_data = || account.s3.keys(bucket).iter().any(|it| !it.contains("/."));
+        assert!(has_data(), "{bucket}");
+        let destroy = "destroy META --yes --force";
+        account.run_at(cluster, "read-write", destroy).success();
+        assert!(!has_data(), "{bucket}");
+    }
+}
+
+#[test]
 fn a_fence_store_needs_its_documented_policy_and_keeps_its_encryption() {
     let account = Account::with_volume();
     let plain = "config META --fence-store STORE/fence/team";
@@ -152,7 +215,9 @@ fn a_fence_store_needs_its_documented_policy_and_keeps_its_encryption() {
         account.run("fence", &encrypted).failure(1, &action[3..]);
     }
     *account.withheld.lock() = "";
-    account.run("fence", &encrypted).success();
+    let shown = account.run("fence", &encrypted).success().out;
+    let row = shown.lines().find(|it| it.contains("fence encryption"));
+    assert!(row.is_some_and(|it| it.contains("aws:kms")), "{shown}");
     let wrong = format!("{plain} --fence-sse aes256");
     account.run("fence", &wrong).failure(1, "AccessDenied");
     for line in [plain, "config META --fence-store none"] {

@@ -56,6 +56,8 @@ struct State {
     habits: Mutex<Vec<Habit>>,
     /// By bucket and key.
     objects: Mutex<BTreeMap<String, Vec<u8>>>,
+    /// The parts of unfinished uploads, by the object's name and their number.
+    parts: Mutex<BTreeMap<String, BTreeMap<u32, Vec<u8>>>>,
     /// The heads of all requests.
     heads: Mutex<Vec<String>>,
     stop: AtomicBool,
@@ -276,6 +278,14 @@ impl State {
         if has(Habit::HostStyle) {
             return Answer::refusal(403, "PathStyleDomainForbidden");
         }
+        if asked("uploads").is_some() && request.method == "POST" {
+            let begun = "<InitiateMultipartUploadResult><UploadId>1</UploadId>\
+                         </InitiateMultipartUploadResult>";
+            return Answer::new(200, begun);
+        }
+        if asked("uploadId").is_some() {
+            return self.continue_upload(request, path, asked("partNumber"));
+        }
         if request.method == "POST" {
             // Nobody here asks for anything else.
             return Answer::refusal(
@@ -332,6 +342,26 @@ impl State {
                     Answer::new(204, "")
                 }
             },
+        }
+    }
+
+    fn continue_upload(&self, request: &Request, path: String, part: Option<String>) -> Answer {
+        let mut uploads = self.parts.lock().unwrap();
+        if let Some(number) = part {
+            let parts = uploads.entry(path).or_default();
+            parts.insert(number.parse().unwrap(), request.body.clone());
+            return Answer::new(200, "").header("ETag", "\"x\"");
+        }
+        match uploads.remove(&path) {
+            _ if request.method == "DELETE" => Answer::new(204, ""),
+            None => Answer::refusal(404, "NoSuchUpload"),
+            Some(parts) => {
+                let content = parts.into_values().collect::<Vec<_>>().concat();
+                self.objects.lock().unwrap().insert(path, content);
+                let done = "<CompleteMultipartUploadResult><ETag>x</ETag>\
+                            </CompleteMultipartUploadResult>";
+                Answer::new(200, done)
+            }
         }
     }
 
