@@ -11,11 +11,11 @@ use blockstore::SegmentStore;
 use futures::future::BoxFuture;
 use heliofs_vfs::coherence::Coherence;
 use heliofs_vfs::fs::Fs;
-use heliofs_vfs::handoff::Snapshot;
+use heliofs_vfs::handoff::{Recovery, Snapshot};
 use heliofs_vfs::metrics::Metrics;
 use heliofs_vfs::shutdown::Shutdown;
 use heliofs_vfs::write::staging::Staging;
-use meta_client::Session;
+use meta_client::{ClientError, Session};
 use tokio::sync::{oneshot, watch};
 
 use super::channel::Channel;
@@ -56,6 +56,8 @@ pub struct Connected {
     is_inherited: bool,
     unanswered: Arc<Unanswered>,
     leftover: Option<Leftover>,
+    /// What [`Connected::recover`] has yet to do, and the staged records for it.
+    recovery: Option<(Recovery, Vec<PathBuf>)>,
     options: MountOptions,
 }
 
@@ -82,6 +84,9 @@ pub fn connect<'a>(
             (None, _) => None,
         };
         let (staging, found) = staging.unzip();
+        let found = found.unwrap_or_default();
+        let snapshot = inherited.as_ref().map(|it| &it.snapshot);
+        let recovery = snapshot.and_then(|it| Recovery::of(it, &session));
         let fs_options = options.fs.clone();
         let fs = Fs::start(
             runtime, session, coherence, store, staging, fs_options, metrics,
@@ -91,10 +96,13 @@ pub fn connect<'a>(
                 .restore(&inherited.snapshot, inherited.generation);
         }
         // Before anybody can look: what fsync confirmed is to be seen at once.
-        let resumed = fs.resume(found.unwrap_or_default()).await;
+        let resumed = match recovery {
+            Some(recovery) => Ok(Some((recovery, found))),
+            None => fs.resume(found).await.map(|()| None),
+        };
         resumed
             .map_err(|error| MountError::NotResumed(error.to_string()))
-            .and_then(|()| Connected::new(fs.clone(), mount_point, options, inherited))
+            .and_then(|left| Connected::new(fs.clone(), mount_point, options, inherited, left))
             .inspect_err(|_| stop(&fs))
     })
 }
@@ -110,6 +118,7 @@ impl Connected {
         mount_point: PathBuf,
         options: MountOptions,
         inherited: Option<Inherited>,
+        recovery: Option<(Recovery, Vec<PathBuf>)>,
     ) -> Result<Self, MountError> {
         let (config, gate) = (super::config(&options), Arc::<Gate>::default());
         let generation = inherited.as_ref().map_or(0, |it| it.generation);
@@ -144,6 +153,7 @@ impl Connected {
             is_inherited,
             unanswered,
             leftover: None,
+            recovery,
             options,
         })
     }
@@ -170,6 +180,17 @@ impl Connected {
             Leftover::inherit(reader, previous, is_after_crash, &self.unanswered)?;
         self.leftover = Some(leftover);
         Ok(Some(file))
+    }
+
+    /// Commits a crashed worker's operations and takes over its data. Call it before
+    /// [`Connected::serve`], once the next process would find this one's records.
+    ///
+    /// Errors: the cluster does not respond, or the session has ended.
+    pub async fn recover(&mut self) -> Result<(), ClientError> {
+        match self.recovery.take() {
+            Some((recovery, staged)) => recovery.finish(&self.fs, staged).await,
+            None => Ok(()),
+        }
     }
 
     /// Begins to serve requests, first those that the previous process left unanswered.

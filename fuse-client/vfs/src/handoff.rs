@@ -6,6 +6,7 @@
 //! either: they are listed by cookie, and are reopened at their next use.
 
 mod losses;
+mod recovery;
 mod session;
 mod slots;
 mod snapshot;
@@ -18,12 +19,14 @@ use std::time::{Duration, Instant};
 use heliofs_proto::ids::Position;
 use meta_client::{ClientError, SessionState};
 
+pub use self::recovery::Recovery;
 pub(crate) use self::session::{LockOwner, record_session};
 pub use self::slots::{Slot, Slots};
 pub(crate) use self::snapshot::OpenFile;
 use self::snapshot::SavedInode;
 pub use self::snapshot::Snapshot;
 use crate::coherence::Coherence;
+use crate::deferred::log::Log;
 use crate::errno::Errno;
 use crate::fs::Fs;
 use crate::inode::Trouble;
@@ -88,6 +91,16 @@ impl HandOff<'_> {
     pub fn record_session(self) -> io::Result<File> {
         let (slots, file) = Slots::create()?;
         self.0.kernel.record_locks(slots);
+        Ok(file)
+    }
+
+    /// Starts to record the deferred operations, before the first request. Returns the file for
+    /// [`Snapshot::for_recovery`].
+    ///
+    /// Errors: no memory or file descriptor is left.
+    pub fn record_operations(self) -> io::Result<File> {
+        let (log, file) = Log::create(self.0.session().mount())?;
+        self.0.cx.coherence.ahead.lock().queue.keep_log(log);
         Ok(file)
     }
 
@@ -157,6 +170,10 @@ impl HandOff<'_> {
     /// Continues from `snapshot`, before the first request. The session has its opens already.
     pub fn restore(self, snapshot: &Snapshot, generation: u64) {
         let (fs, coherence) = (self.0, &self.0.cx.coherence);
+        if let Some(backlog) = snapshot.backlog.clone() {
+            let mut ahead = coherence.ahead.lock();
+            ahead.queue.inherit(backlog, Instant::now());
+        }
         fs.kernel.files.start_at(first_handle(generation));
         fs.kernel.names.dirs.start_at(first_handle(generation));
         for file in &snapshot.files {
@@ -185,14 +202,20 @@ impl HandOff<'_> {
         for attr in &snapshot.nameless {
             coherence.nameless.remember(*attr);
         }
-        if snapshot.has_reservations {
-            fs.cx.space.of(fs.session().id()).reserved = None;
-            fs.cx.space.activity.notify_one();
-            coherence.ahead.lock().return_inodes_at(Instant::now());
-            coherence.ahead.work.notify_one();
+        if snapshot.has_reservations && !snapshot.needs_recovery {
+            self.return_reservations();
         }
         // Invalidations were missed meanwhile, and after a crash the pages may have lost data.
         coherence.kernel_forgets_all();
+    }
+
+    /// Returns the space and the inodes that earlier workers reserved and this one does not use.
+    fn return_reservations(self) {
+        let cx = &self.0.cx;
+        cx.space.of(cx.session().id()).reserved = None;
+        cx.space.activity.notify_one();
+        cx.coherence.ahead.lock().return_inodes_at(Instant::now());
+        cx.coherence.ahead.work.notify_one();
     }
 
     /// Logs the files and directories whose acknowledged changes a crash may have lost.

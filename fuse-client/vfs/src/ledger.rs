@@ -207,6 +207,11 @@ impl Ledger {
         self.state.lock().sources.opened(ino);
     }
 
+    /// Programs may have opened any file through an earlier worker.
+    pub(crate) fn missed_opens(&self) {
+        self.state.lock().sources.is_incomplete = true;
+    }
+
     /// A new file in `directory`, whose loss is recorded, may have been a copy.
     pub(crate) fn copy_lost(&self, directory: u64) {
         self.update(directory, |loss| loss.with(&[Flag::RemoveSource]));

@@ -440,6 +440,7 @@ impl State {
                 .filter(|ino| !self.suspended && !self.is_pending(*ino));
             known.extend(done.filter_map(|ino| self.known(ino)));
         }
+        self.queue.trim_log();
         (known, made)
     }
 
@@ -604,6 +605,16 @@ impl State {
     }
 }
 
+/// The name that a change creates.
+pub(crate) fn new_name(change: &v1::Change) -> Option<(u64, Bytes)> {
+    match change.op.as_ref()? {
+        Op::Create(op) => Some((op.parent, op.name.clone())),
+        Op::Link(op) => Some((op.parent, op.name.clone())),
+        Op::Rename(op) => Some((op.new_parent, op.new_name.clone())),
+        Op::Unlink(_) | Op::SetAttr(_) => None,
+    }
+}
+
 impl Queued {
     /// The directories whose names it changes.
     pub fn parents(&self) -> impl Iterator<Item = u64> {
@@ -624,12 +635,7 @@ impl Queued {
 
     /// The name that it creates.
     pub(crate) fn new_name(&self) -> Option<(u64, Bytes)> {
-        match self.change.op.as_ref()? {
-            Op::Create(op) => Some((op.parent, op.name.clone())),
-            Op::Link(op) => Some((op.parent, op.name.clone())),
-            Op::Rename(op) => Some((op.new_parent, op.new_name.clone())),
-            Op::Unlink(_) | Op::SetAttr(_) => None,
-        }
+        new_name(&self.change)
     }
 
     /// What loses its name.

@@ -8,7 +8,7 @@
 //! | data commit | deferred operations on its inodes, and commits of them |
 //! | barrier of a read or a sync | deferred operations that it has to observe |
 //!
-//! A crash therefore leaves a prefix of the namespace operations, while commits of different files
+//! The cluster therefore has a prefix of the namespace operations, while commits of different files
 //! are pipelined. Dependencies only point backwards, and data enters the queue after its upload, so
 //! the queue waits for nothing but the cluster. [`super::rejection`] says what a rejection cancels.
 
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::v1;
 
+use super::log::{Backlog, Log, Operation, SentBatch};
 use crate::journal::{Kind, Mark, Marks};
 use crate::ledger::LostName;
 
@@ -76,6 +77,10 @@ struct Entry {
     _name: Option<Mark>,
     /// The file that a deferred rename replaces, in the crash journal.
     _replaced: Option<Mark>,
+    /// The position of a deferred operation in the log.
+    logged_at: u32,
+    /// It is the deferred rename of a directory.
+    moves_directory: bool,
 }
 
 /// See the module.
@@ -98,6 +103,14 @@ pub(crate) struct Queue {
     pub(crate) marks: Marks,
     /// The newest commit of each file.
     committing: HashMap<u64, u64>,
+    /// An operation enters it before the crash journal, and leaves it afterwards.
+    pub(super) log: Log,
+    /// The operations up to this number are those of a crashed worker.
+    last_inherited: u64,
+    /// The batch that it had in flight, until that is sent again.
+    inherited_batch: Option<SentBatch>,
+    /// Nothing is sent.
+    is_paused: bool,
 }
 
 impl Entry {
@@ -110,15 +123,70 @@ impl Entry {
 }
 
 impl Queue {
+    /// Starts with the operations of a crashed worker. They wait for [`Self::unpause`], because
+    /// another crash would find that worker's log until the keeper has this one's.
+    pub(crate) fn inherit(&mut self, backlog: Backlog, now: Instant) {
+        for operation in backlog.operations {
+            self.defer(operation, now);
+        }
+        self.last_inherited = self.last_deferred;
+        self.inherited_batch = backlog.batch;
+        self.is_paused = true;
+    }
+
+    pub(crate) fn unpause(&mut self) {
+        self.is_paused = false;
+    }
+
+    /// Whether an inherited operation has no outcome yet.
+    pub(crate) fn is_recovering(&self) -> bool {
+        !self.is_done_up_to(self.last_inherited)
+    }
+
+    /// The directories that inherited operations rename. Nobody knows any more what is below them.
+    pub(super) fn inherited_moves(&self) -> Vec<u64> {
+        let inherited = self.entries.range(..=self.last_inherited);
+        let moves = inherited.filter(|(_, entry)| entry.moves_directory);
+        let moves = moves.filter_map(|(_, entry)| entry.deferred());
+        moves.map(|queued| queued.inos[0]).collect()
+    }
+
+    /// Records the deferred operations in `log` from now on. None may have been sent yet.
+    pub(crate) fn keep_log(&mut self, log: Log) {
+        self.log = log;
+        self.rewrite_log();
+        if let Some(batch) = self.inherited_batch {
+            self.log.sending(batch.id, batch.count);
+        }
+    }
+
+    fn rewrite_log(&mut self) {
+        for entry in self.entries.values_mut() {
+            if let Work::Deferred(queued) = &entry.work {
+                entry.logged_at = self.log.write(queued, entry.moves_directory);
+            }
+        }
+        self.trim_log();
+    }
+
+    /// Erases the finished operations from the log. Call it only when all that a batch has applied
+    /// are finished, because the others would be sent again under a new id.
+    pub(super) fn trim_log(&mut self) {
+        let first = self.entries.values().find(|it| it.deferred().is_some());
+        self.log.publish_from(first.map(|entry| entry.logged_at));
+    }
+
     /// Appends an operation that has been acknowledged.
-    pub(crate) fn defer(&mut self, change: v1::Change, inos: Vec<u64>, now: Instant) {
+    pub(crate) fn defer(&mut self, operation: Operation, now: Instant) {
         self.last += 1;
         let number = self.last;
         let queued = Queued {
             number,
-            change,
-            inos,
+            change: operation.change,
+            inos: operation.inos,
         };
+        let logged_at = self.log.write(&queued, operation.moves_directory);
+        self.log.publish();
         self.pending
             .extend(queued.all_inos().map(|ino| (ino, number)));
         for ino in queued.all_inos() {
@@ -133,6 +201,8 @@ impl Queue {
             after: std::mem::replace(&mut self.last_deferred, number),
             commits: self.commits_of(&queued.inos),
             work: Work::Deferred(Box::new(queued)),
+            logged_at,
+            moves_directory: operation.moves_directory,
         };
         self.entries.insert(number, entry);
         self.unsent += 1;
@@ -162,6 +232,8 @@ impl Queue {
                 commits,
                 _name: None,
                 _replaced: None,
+                logged_at: 0,
+                moves_directory: false,
             },
         );
         number
@@ -252,7 +324,7 @@ impl Queue {
         let unsent = self.entries.range(self.sent + 1..).map(|(_, entry)| entry);
         unsent
             .filter(|entry| entry.deferred().is_some())
-            .take_while(|entry| !self.awaits_commit(entry))
+            .take_while(|entry| !self.is_paused && !self.awaits_commit(entry))
             .filter_map(Entry::deferred)
     }
 
@@ -268,11 +340,20 @@ impl Queue {
 
     /// Returns the next batch. Its entries stay in the queue until they have an outcome.
     pub(crate) fn take(&mut self, count: usize, now: Instant) -> Vec<Queued> {
+        let count = self.inherited_batch.map_or(count, |it| it.count as usize);
         let batch: Vec<Queued> = self.sendable().take(count).cloned().collect();
         self.sent = batch.last().map_or(self.sent, |last| last.number);
         self.unsent -= batch.len();
         self.since = (self.unsent > 0).then_some(now);
         batch
+    }
+
+    /// Returns the id for the `count` operations that were just taken: `fresh`, unless a crashed
+    /// worker may have sent them. The cluster then repeats its reply instead of the operations.
+    pub(crate) fn batch_id(&mut self, count: usize, fresh: u64) -> u64 {
+        let id = self.inherited_batch.take().map_or(fresh, |batch| batch.id);
+        self.log.sending(id, count as u32);
+        id
     }
 
     /// Finishes the deferred operations that have been sent.
@@ -284,6 +365,7 @@ impl Queue {
         {
             self.finish(number);
         }
+        self.trim_log();
     }
 
     /// Goes through the deferred operations after a rejection, in order. `keep` may amend each one.
@@ -312,6 +394,7 @@ impl Queue {
             Work::Request(_) => true,
         });
         self.marks.retain(|ino| self.pending.contains_key(&ino));
+        self.rewrite_log();
         lost
     }
 }

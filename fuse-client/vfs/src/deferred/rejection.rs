@@ -47,6 +47,7 @@ pub(crate) fn reject(
     };
     let loss = Loss::of_operation(Cause::RejectedOperation, errno);
     let mut incomplete = HashSet::new();
+    let unknown_trees = queue.inherited_moves();
     queue.revise(|queued| {
         if let Some((loser, winner)) = merged {
             reparent(queued, loser, winner);
@@ -86,6 +87,7 @@ pub(crate) fn reject(
         if merged.is_none_or(|(loser, _)| loser != ino) {
             ledger.record(parent, loss.with(&[Flag::RenameTree]));
             incomplete.extend(std::iter::successors(Some(parent), |it| parent_of(*it)));
+            incomplete.extend(unknown_trees.iter().copied());
         }
         false
     })

@@ -59,6 +59,7 @@ impl Snapshot {
     }
 
     pub(super) fn restore_ledger(&self, ledger: &Ledger) {
+        ledger.missed_opens();
         if self.losses.is_empty() {
             self.restore_from_earlier_release(ledger);
         }
@@ -149,6 +150,26 @@ impl Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_source_of_a_copy_that_is_lost_before_or_after_a_hand_off_stays_protected() {
+        let lose_copy = |ledger: &Ledger| {
+            ledger.record(2, Loss::of_operation(Cause::RejectedOperation, Errno::IO));
+            ledger.copy_lost(2);
+        };
+        let [first, second] = [(); 2].map(|()| Ledger::default());
+        first.opened(7);
+        first.opened(8);
+        lose_copy(&first);
+        let mut snapshot = Snapshot::default();
+        snapshot.save_ledger(&first);
+        snapshot.restore_ledger(&second);
+        assert_eq!([7, 7].map(|ino| second.report_source(ino)), [true, false]);
+        second.clear(2);
+        assert!(!second.is_source(8));
+        lose_copy(&second);
+        assert!(second.is_source(8));
+    }
 
     #[test]
     fn losses_survive_a_hand_off_and_one_through_a_release_without_a_ledger() {

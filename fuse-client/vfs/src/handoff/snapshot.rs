@@ -8,6 +8,7 @@ use bytes::Bytes;
 use heliofs_proto::v1;
 
 use crate::cause::Cause;
+use crate::deferred::log::Backlog;
 use crate::journal::{Fact, Kind};
 use crate::ledger::{Loss, LostName};
 
@@ -46,6 +47,15 @@ pub struct Snapshot {
     /// The write locks that were held during a crash.
     #[prost(message, repeated, tag = "18")]
     pub(crate) crashed_locks: Vec<v1::Lock>,
+    /// A crash has just happened, and a [`super::Recovery`] follows.
+    #[prost(bool, tag = "19")]
+    pub(crate) needs_recovery: bool,
+    /// The operations that it commits.
+    #[prost(message, optional, tag = "20")]
+    pub(crate) backlog: Option<Backlog>,
+    /// The files that stay open until it has taken over their data.
+    #[prost(uint64, repeated, tag = "21")]
+    pub(crate) kept_open: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -198,9 +208,10 @@ impl Snapshot {
         }
     }
 
-    /// The inode of each open file.
+    /// The inode of each open that the session starts with.
     pub fn opens(&self) -> Vec<u64> {
-        self.files.iter().map(|file| file.ino).collect()
+        let files = self.files.iter().map(|file| file.ino);
+        files.chain(self.kept_open.iter().copied()).collect()
     }
 
     /// The number of open files that fail with EIO.

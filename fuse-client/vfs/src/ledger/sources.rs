@@ -17,6 +17,8 @@ pub(super) struct Sources {
     protected: HashMap<u64, u64>,
     /// Their removal has failed once since.
     released: HashSet<u64>,
+    /// An earlier worker has opened files that the bitmaps lack, so every file counts.
+    pub(super) is_incomplete: bool,
 }
 
 fn position(ino: u64) -> (u64, u64) {
@@ -39,7 +41,8 @@ impl Sources {
 
     pub(super) fn is_protected(&self, ino: u64) -> bool {
         let (word, bit) = position(ino);
-        self.protected.get(&word).is_some_and(|it| it & bit != 0) && !self.released.contains(&ino)
+        let is_listed = self.protected.get(&word).is_some_and(|it| it & bit != 0);
+        (is_listed || self.is_incomplete) && !self.released.contains(&ino)
     }
 
     /// Returns false if the file was released already.

@@ -10,7 +10,7 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, change};
 use meta_client::{ClientError, Session, Watcher};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{BATCH, Outbox, WAIT_MAX};
 use crate::base::Base;
@@ -99,15 +99,31 @@ impl Outbox {
         }
     }
 
+    /// Sends the operations of a crashed worker, and waits for their outcome.
+    ///
+    /// Errors: the cluster does not respond.
+    pub(crate) async fn send_inherited(&self) -> Result<(), ClientError> {
+        let ahead = &self.cx.coherence.ahead;
+        ahead.lock().queue.unpause();
+        let mark = ahead.lock().mark();
+        // Longer than the wait for a read-only volume, which ends with an outcome.
+        let waited = 2 * WAIT_MAX;
+        let settled = timeout(waited, self.settle_up_to(mark)).await;
+        settled.map_err(|_| ClientError::Unavailable {
+            waited,
+            detail: "the deferred operations of the crashed worker were not committed".to_owned(),
+        })
+    }
+
     /// Sends a batch in one session after the other, until one is answered.
     ///
     /// Errors: it is refused as a whole, or a forced promotion has fenced what was answered before it.
     async fn send_surely(&self, changes: &[Queued]) -> FsResult<(Session, v1::Reply)> {
+        let ahead = &self.cx.coherence.ahead;
         let batch = v1::Batch {
             changes: changes.iter().map(|queued| queued.change.clone()).collect(),
-            id: rand::random(),
+            id: ahead.lock().queue.batch_id(changes.len(), rand::random()),
         };
-        let ahead = &self.cx.coherence.ahead;
         scopeguard::defer! { ahead.lock().is_read_only = false; }
         let (mut newest, mut rejected_since) = (self.newest.subscribe(), None);
         loop {
@@ -144,8 +160,12 @@ impl Outbox {
     }
 
     /// A source is read-only only until it renews its fence marker. At a former source, a mount
-    /// that follows promotions gets some time to find the new one.
+    /// that follows promotions gets some time to find the new one. A mount that is recovering
+    /// from a crash does not even serve reads, so it cannot wait for ever.
     fn may_become_writable(&self, session: &Session, since: Instant) -> bool {
+        if since.elapsed() >= WAIT_MAX && self.cx.coherence.ahead.lock().queue.is_recovering() {
+            return false;
+        }
         let welcome = session.welcome();
         let may_move = self.cx.options.follow_promotion && since.elapsed() < WAIT_MAX;
         !welcome.read_only && (!welcome.mirror || may_move)

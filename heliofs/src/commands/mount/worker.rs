@@ -30,8 +30,8 @@ use crate::service::mount::identity::{
 };
 use crate::service::mount::link::{Descriptors, Link};
 use crate::service::mount::messages::{
-    DEVICE, JOURNAL, Message, Nothing, PROTOCOL_VERSION, READER, REQUESTS, Ready, SESSION,
-    STAGING_LOCK, Start,
+    CLOSED_DATA, DEVICE, JOURNAL, Message, Nothing, OPERATIONS, PROTOCOL_VERSION, READER, REQUESTS,
+    Ready, SESSION, STAGING_LOCK, Start,
 };
 use crate::service::mount::options::check_mount_point;
 use crate::service::mount::upgrade::Upgrader;
@@ -43,6 +43,25 @@ use crate::target::mounts::MountNote;
 
 /// The exit status of a panic, which the keeper treats as a crash.
 const CRASHED: i32 = 101;
+
+/// The shared memory that must exist before the file system starts.
+struct Records {
+    journal: File,
+    closed_data: File,
+}
+
+impl Records {
+    /// `inherited` is the closed data of a crashed worker.
+    fn keep(attached: &Attached, inherited: Option<File>) -> Outcome<Self> {
+        let journal = attached.coherence.keep_journal();
+        let journal = journal.while_("create the crash journal")?;
+        let closed_data = attached.coherence.keep_closed_data(inherited);
+        Ok(Self {
+            journal,
+            closed_data: closed_data.while_("create the shared memory for closed data")?,
+        })
+    }
+}
 
 /// A worker that is starting.
 struct Starting {
@@ -214,10 +233,7 @@ impl Starting {
         let attached = options.serving.attach(regions, &note, worker).await?;
         let session = attached.session.clone();
         let mounted = async {
-            let journal = attached
-                .coherence
-                .keep_journal()
-                .while_("create the crash journal")?;
+            let records = Records::keep(&attached, None)?;
             let mut identity = Identity::default();
             // If the cluster does not say so now, the session learns it with its first response.
             identity.epoch = epoch(&session).await.unwrap_or_default();
@@ -231,7 +247,7 @@ impl Starting {
                 options,
                 (&attached, &mut connected),
                 None,
-                (&note, &journal),
+                (&note, &records),
                 &mut identity,
             )
             .await?;
@@ -268,10 +284,6 @@ impl Starting {
             Some(prepared) => prepared,
             None => self.prepare(options, (&identity, &typed), &note).await?,
         };
-        let journal = attached
-            .coherence
-            .keep_journal()
-            .while_("create the crash journal")?;
         let (Message::TakeOver(saved), mut descriptors) =
             self.ask(Message::Prepared(Nothing {}), &[]).await?
         else {
@@ -279,10 +291,17 @@ impl Starting {
                 "the mount's keeper did not hand the mount over",
             ));
         };
+        if !self.start.is_after_crash || epoch != identity.epoch {
+            // A paused worker has flushed everything, and nothing may be committed across a forced
+            // promotion. The journal reports what that loses.
+            descriptors.remove(OPERATIONS);
+            descriptors.remove(CLOSED_DATA);
+        }
+        let records = Records::keep(&attached, descriptors.remove(CLOSED_DATA).map(File::from))?;
         let snapshot;
         (attached.session, snapshot) = match self.start.is_after_crash {
             true => {
-                self.recover(&attached.session, (&identity, epoch), &mut descriptors)
+                self.recover(&attached, (&identity, epoch), &mut descriptors)
                     .await?
             }
             false => resume(&attached.session, &saved).await?,
@@ -310,17 +329,24 @@ impl Starting {
             options,
             (&attached, &mut connected),
             descriptors.remove(REQUESTS).map(File::from),
-            (&note, &journal),
+            (&note, &records),
             &mut identity,
         )
         .await?;
+        // The keeper has this worker's records now. A failure must exit before a drop erases them.
+        let fs = connected.fs.clone();
+        // A signal waits for this, so that the unmount flushes what was recovered.
+        if let Err(error) = connected.recover().await {
+            tracing::error!(%error, "cannot finish the recovery");
+            std::process::exit(CRASHED);
+        }
         attached.session.confirm_takeover();
         if self.start.is_after_crash {
             tracing::warn!(
                 broken_handles = snapshot.broken_count(),
                 "recovered from a crash"
             );
-            connected.fs.hand_off().log_losses(&snapshot);
+            fs.hand_off().log_losses(&snapshot);
         }
         let (mounted, counts) = match options.serving.begin(attached, connected, true).await {
             Ok(begun) => begun,
@@ -382,7 +408,7 @@ impl Starting {
     /// Continues the crashed worker's session. If that has ended, it begins one with the open files.
     async fn recover(
         &self,
-        template: &Session,
+        attached: &Attached,
         (identity, epoch): (&Identity, u32),
         descriptors: &mut Descriptors,
     ) -> Outcome<(Session, Snapshot)> {
@@ -390,8 +416,11 @@ impl Starting {
             .remove(JOURNAL)
             .map(File::from)
             .ok_or_else(|| Failure::new("the mount's keeper has no crash journal"))?;
+        let template = &attached.session;
+        let operations = descriptors.remove(OPERATIONS).map(File::from);
         let mut snapshot =
-            Snapshot::after_crash(&journal).while_("find out what the crash has lost")?;
+            Snapshot::for_recovery(&journal, operations.as_ref(), &attached.coherence, template)
+                .while_("find out what the crash has lost")?;
         // The leader takes a hello as the client's word that it has nothing cached any more.
         tokio::time::sleep_until(self.began + KERNEL_CACHES_FOR).await;
         if epoch != identity.epoch {
@@ -420,11 +449,13 @@ impl Starting {
         options: &Options,
         (attached, connected): (&Attached, &mut Connected),
         unanswered: Option<File>,
-        (note, journal): (&MountNote, &File),
+        (note, records): (&MountNote, &Records),
         identity: &mut Identity,
     ) -> Outcome {
         let session = connected.fs.hand_off().record_session();
         let session = session.while_("record the session for the next worker")?;
+        let operations = connected.fs.hand_off().record_operations();
+        let operations = operations.while_("record deferred operations for the next worker")?;
         let requests = connected.record_requests(unanswered.as_ref(), self.start.is_after_crash);
         let requests = requests.while_("record requests for the next worker")?;
         let channel = &connected.channel;
@@ -461,8 +492,13 @@ impl Starting {
             .hand_off()
             .staging_lock()
             .while_("pass on the staging directory")?;
-        let mut named = vec![(DEVICE, channel.device.as_fd()), (JOURNAL, journal.as_fd())];
-        named.push((SESSION, session.as_fd()));
+        let mut named = vec![
+            (DEVICE, channel.device.as_fd()),
+            (JOURNAL, records.journal.as_fd()),
+            (CLOSED_DATA, records.closed_data.as_fd()),
+            (SESSION, session.as_fd()),
+            (OPERATIONS, operations.as_fd()),
+        ];
         named.extend(requests.as_ref().map(|it| (REQUESTS, it.as_fd())));
         named.extend(channel.reader.as_ref().map(|it| (READER, it.as_fd())));
         named.extend(lock.as_ref().map(|it| (STAGING_LOCK, it.as_fd())));

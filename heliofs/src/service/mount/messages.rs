@@ -13,6 +13,8 @@ pub(crate) const DEVICE: &str = "device";
 pub(crate) const READER: &str = "reader";
 pub(crate) const JOURNAL: &str = "journal";
 pub(crate) const SESSION: &str = "session";
+pub(crate) const OPERATIONS: &str = "operations";
+pub(crate) const CLOSED_DATA: &str = "closed-data";
 pub(crate) const REQUESTS: &str = "requests";
 pub(crate) const STAGING_LOCK: &str = "staging-lock";
 

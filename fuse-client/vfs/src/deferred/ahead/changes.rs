@@ -6,6 +6,7 @@ use super::{
     Bytes, Caller, Directory, Entries, Entry, Errno, FileKind, Instant, NewNode, Node, Op, Plan,
     QUEUE_MAX, State, v1,
 };
+use crate::deferred::log::Operation;
 use crate::types::{AttrChange, SetTime};
 use heliofs_proto::error::FsError;
 use heliofs_proto::limits::SYMLINK_BYTES_MAX;
@@ -50,6 +51,8 @@ impl State {
         };
         // Nor what they have done to the inode that it removes, replaces or changes.
         let covered = self.nodes.get(&replaces.unwrap_or(inos[0]));
+        // The rename of a directory is deferred only if that is delegated.
+        let moves_directory = matches!(op, Op::Rename(_)) && self.is_leased(ino);
         let change = v1::Change {
             caller: Some(caller.into()),
             time,
@@ -59,7 +62,12 @@ impl State {
             known_seq: covered.map(|node| node.known_seq),
             accepts_terms: true,
         };
-        self.queue.defer(change, inos, Instant::now());
+        let operation = Operation {
+            change,
+            inos,
+            moves_directory,
+        };
+        self.queue.defer(operation, Instant::now());
         if replaces.unwrap_or(ino) != 0 {
             self.last_removal = self.mark();
         }

@@ -12,7 +12,12 @@ fn create(queue: &mut Queue, of: &'static str, ino: u64) -> u64 {
         op: Some(v1::change::Op::Create(create)),
         ..Default::default()
     };
-    queue.defer(change, vec![ino], Instant::now());
+    let operation = Operation {
+        change,
+        inos: vec![ino],
+        moves_directory: false,
+    };
+    queue.defer(operation, Instant::now());
     queue.last_deferred()
 }
 
