@@ -75,10 +75,13 @@ impl Kernel {
         if state.pieces.tail.is_floating() || has_outdated_records {
             return false;
         }
+        let welcome = self.cx.session.load().welcome();
         let facts = state.refreshed(Facts {
             ino: inode.ino,
             epoch: self.cx.epoch(),
             closed_at: self.cx.session.load().seen().seq.max(state.changed_at.seq),
+            session: welcome.session,
+            revoked_to: welcome.passed_over,
             ..Facts::default()
         });
         let kept = state.pieces.keep(arena, facts);

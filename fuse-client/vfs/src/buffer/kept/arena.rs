@@ -4,7 +4,7 @@
 //! | words | content |
 //! |---|---|
 //! | 2 | [`MAGIC`], and the number of pages, P |
-//! | P × 9 | a slot for each file: its [`Status`], and then its [`Facts`] |
+//! | P × 11 | a slot for each file: its [`Status`], and then its [`Facts`] |
 //! | P × 3 | the extent that begins in each page: its length or 0, its file's slot, its file offset |
 //!
 //! The pages follow at the next multiple of their size. The first word of a slot or an extent is
@@ -21,21 +21,25 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::base::Base;
+use crate::buffer::runs::reaching;
 use crate::journal::memory::shared_words;
 
 const MAGIC: u64 = u64::from_be_bytes(*b"HELIOD01");
 const HEAD_WORDS: u64 = 2;
-const SLOT_WORDS: u64 = 9;
+const SLOT_WORDS: u64 = 11;
 const EXTENT_WORDS: u64 = 3;
 
 pub(super) const PAGE: u64 = 4096;
 
 /// The largest arena. Closed data waits for about a second, and few hosts upload more in that time.
 const BYTES_MAX: u64 = 1 << 30;
+
+/// Closes and commits wait while so many pages are returned to the system.
+const RELEASED_AT_ONCE: u64 = 2048;
 
 /// The first word of a file's slot.
 #[derive(Clone, Copy)]
@@ -61,6 +65,9 @@ pub(crate) struct Facts {
     pub(crate) closed_at: u64,
     /// The file has had committed content while its data was kept.
     pub(crate) had_content: bool,
+    /// The session of the last close, and up to which grant its delegations had been revoked.
+    pub(crate) session: u64,
+    pub(crate) revoked_to: u64,
 }
 
 impl Facts {
@@ -74,6 +81,8 @@ impl Facts {
             self.writer.map_or(u64::MAX, u64::from),
             self.closed_at,
             self.had_content.into(),
+            self.session,
+            self.revoked_to,
         ]
     }
 
@@ -89,6 +98,8 @@ impl Facts {
             writer: u32::try_from(words[5]).ok(),
             closed_at: words[6],
             had_content: words[7] != 0,
+            session: words[8],
+            revoked_to: words[9],
         }
     }
 }
@@ -269,19 +280,24 @@ impl Arena {
 
     /// Returns to the system the free pages that were not needed since the last call.
     pub(crate) fn release_idle(&self) -> io::Result<()> {
-        let mut free = self.free.lock();
-        let idle_from = std::mem::take(&mut free.idle_from);
+        let mut from = std::mem::take(&mut self.free.lock().idle_from);
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        for (&start, &end) in free.pages.0.iter().filter(|(_, end)| **end > idle_from) {
-            let start = start.max(idle_from);
+        loop {
+            let free = self.free.lock();
+            let run = reaching(&free.pages.0, from..u64::MAX).find(|(_, end)| **end > from);
+            let Some((&start, &end)) = run else {
+                return Ok(());
+            };
+            let start = start.max(from);
+            from = end.min(start + RELEASED_AT_ONCE);
             fallocate(
                 &self.file,
                 punch,
                 page_byte(self.pages, start),
-                (end - start) * PAGE,
+                (from - start) * PAGE,
             )?;
+            MutexGuard::unlock_fair(free);
         }
-        Ok(())
     }
 }
 

@@ -239,7 +239,7 @@ fn inherited_data_survives_a_second_crash() {
 #[test]
 fn damaged_records_are_not_inherited() {
     // The magic number, the size, a status, and the length, slot and offset of an extent.
-    for word in [0, 1, 2, 20, 21, 22] {
+    for word in [0, 1, 2, 24, 25, 26] {
         let (arena, file) = Arena::create(2 * PAGE).unwrap();
         // A crashed worker erases nothing.
         std::mem::forget(closed(&arena, 7, b"closed"));

@@ -72,8 +72,12 @@ impl Recovery {
     /// Takes over the inherited files that have no staged records.
     pub(super) async fn resume_closed_files(&self) -> Result<(), ClientError> {
         let inos = self.data.cx.coherence.inherited_files();
+        let session = self.data.cx.session();
+        // Another mount may be unable to flush one of them. That must not stall this one.
+        session.set_reopening(true);
         let resumed = stream::iter(inos).map(|ino| self.resume_closed_file(ino));
         let outcomes: Vec<_> = resumed.buffer_unordered(IN_FLIGHT_MAX).collect().await;
+        session.set_reopening(false);
         outcomes.into_iter().collect()
     }
 
@@ -107,8 +111,11 @@ impl Recovery {
         };
         let facts = inherited.file.facts;
         let is_rejected = coherence.ledger.has(inode.ino, Flag::Uncreated);
-        if found.is_none() && !is_rejected {
-            // A file that was removed has lost nothing, unlike one whose creation was lost.
+        let welcome = data.cx.session().welcome();
+        let was_delegated =
+            welcome.session == facts.session && welcome.passed_over == facts.revoked_to;
+        if found.is_none() && !is_rejected && was_delegated {
+            // Nobody has seen it without this data, so nothing is lost unless its creation was.
             if coherence.ledger.get(inode.ino).is_some() {
                 coherence.ledger.record(inode.ino, Loss::of_crashed_data());
             }
@@ -166,6 +173,8 @@ impl Recovery {
             let reclaimed = data.cx.session().reclaim(Ino(ino), known_seq).await;
             if !matches!(reclaimed, Ok(true)) {
                 data.unprotected.notify_one();
+                // A reservation could wait for the mount that has the delegation.
+                return;
             }
         }
         if let Some((opened, _)) = found {
