@@ -49,6 +49,7 @@ pub(crate) struct Version {
     doubts: u32,
     local_changes: u32,
     short_reads: u32,
+    raises: u32,
 }
 
 /// See the module.
@@ -65,6 +66,8 @@ pub(crate) struct View {
     version: Version,
     /// The last size that the mount itself has tried to give to the kernel.
     offered: u64,
+    /// The size of the last store notification that was sent without the inode lock.
+    raised: u64,
     /// The upper bound if the kernel takes that size, with the local changes since.
     most_if_taken: u64,
     /// Where the last short read has ended. The kernel has filled the rest of that page with zeros.
@@ -93,6 +96,7 @@ impl Default for View {
             is_doubted: true,
             version: Version::default(),
             offered: 0,
+            raised: 0,
             most_if_taken: 0,
             padded: 0,
             writers: BTreeMap::new(),
@@ -205,11 +209,28 @@ impl View {
     }
 
     /// The largest size up to `size` that uncovers no zeros, if the pages were dropped after `since`.
-    pub(crate) fn safe_size(&self, size: u64, since: Version) -> u64 {
+    fn safe_size(&self, size: u64, since: Version) -> u64 {
         if self.version.short_reads == since.short_reads {
             return size;
         }
         size.min(self.padded.max(self.least))
+    }
+
+    /// Returns how far a notification may raise the size towards `size`, and records that it does.
+    pub(crate) fn raise(&mut self, size: u64, since: Version) -> u64 {
+        self.raised = self.safe_size(size, since);
+        self.version.raises = self.version.raises.wrapping_add(1);
+        self.widen(self.raised);
+        self.doubt();
+        self.raised
+    }
+
+    /// The size to which a notification has raised the file after `since`, or 0.
+    pub(crate) fn raised_since(&self, since: Version) -> u64 {
+        if self.version.raises == since.raises {
+            return 0;
+        }
+        self.raised
     }
 
     pub(crate) fn has_changed_locally(&self, since: Version) -> bool {

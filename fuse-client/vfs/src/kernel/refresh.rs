@@ -5,6 +5,7 @@
 //! for the attributes itself with a *probe*. docs/design/page-cache.md has the reasons.
 
 mod child;
+mod growth;
 mod handles;
 mod probes;
 mod reads;
@@ -75,6 +76,8 @@ struct Turns {
     refreshed: tokio::sync::Mutex<u64>,
     /// Held while the size is raised by a notification.
     raising: tokio::sync::Mutex<()>,
+    /// Held by a probe from its offer until the kernel has applied it.
+    offering: Arc<tokio::sync::Mutex<()>>,
     /// The changes of the size that run beside a refresh, because it may be waiting for them.
     resizing: watch::Sender<usize>,
     /// A read keeps its pages locked until the kernel has a smaller size.
@@ -321,7 +324,7 @@ impl Refresher {
     ) -> BoxFuture<'static, FsResult<(Entry, Recipient)>> {
         Box::pin(async move {
             let failed = |error: &Errno| *probe.offer.lock() = Some(Err(*error));
-            let offer = match probe.purpose {
+            let mut offer = match probe.purpose {
                 Purpose::OfferLocked if is_locked => self
                     .prepare_offer(probe.ino, true)
                     .await
@@ -332,13 +335,23 @@ impl Refresher {
                     return Ok((entry, Recipient::Unlocked));
                 }
             };
-            let attr = &offer.entry.attr;
-            let is_safe = self.view(probe.ino, |view| {
-                (offer.is_complete || attr.size <= view.most())
-                    && view.offer(attr, offer.since, is_locked)
-            });
-            if !is_safe {
-                return Err(OUTDATED);
+            if is_locked {
+                let turn = self.turns(probe.ino).offering.clone().lock_owned().await;
+                *probe.turn.lock() = Some(turn);
+            }
+            let attr = &mut offer.entry.attr;
+            let may_grow = self.view(probe.ino, |view| {
+                if is_locked && offer.is_complete {
+                    // An older size would make the kernel clear bytes that programs are reading.
+                    attr.size = attr.size.max(view.raised_since(offer.since));
+                }
+                let may_grow = attr.size > view.least();
+                let is_safe = (offer.is_complete || attr.size <= view.most())
+                    && view.offer(attr, offer.since, is_locked);
+                is_safe.then_some(may_grow).ok_or(OUTDATED)
+            })?;
+            if is_locked && may_grow {
+                self.grow_before_reply(offer).await;
             }
             *probe.offer.lock() = Some(Ok(offer));
             Ok((offer.entry, Recipient::Probe))

@@ -87,3 +87,16 @@ fn new_permissions_count_only_once_the_kernel_has_taken_them() {
     view.confirm(&private, since);
     assert!(!view.needs_refresh(&private));
 }
+
+#[test]
+fn only_a_notification_during_a_refresh_outranks_its_size() {
+    let mut view = View::of(&sized(100));
+    let since = view.version();
+    view.read_short(150);
+    assert_eq!(view.raise(200, since), 150);
+    assert_eq!(view.raised_since(since), 150);
+    assert_eq!(view.raised_since(view.version()), 0);
+    assert!(view.offer(&sized(150), since, true));
+    view.confirm(&sized(150), since);
+    assert!(!view.equals(&sized(150)));
+}

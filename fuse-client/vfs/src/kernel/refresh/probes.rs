@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use parking_lot::Mutex;
 use rustix::fs::Statx;
+use tokio::sync::OwnedMutexGuard;
 
 use super::Offer;
 use super::child::{self, Call};
@@ -41,6 +42,8 @@ pub struct Probe {
     pid: AtomicI32,
     /// What the kernel gets. It is `None` if the offer has turned out to be outdated.
     pub(super) offer: Mutex<Option<FsResult<Offer>>>,
+    /// Keeps notifications from raising the size while the offer is on its way.
+    pub(super) turn: Mutex<Option<OwnedMutexGuard<()>>>,
 }
 
 /// See the module.
@@ -83,6 +86,7 @@ impl Probes {
                 slot: (0..running.len()).find(is_free).unwrap_or(running.len()),
                 pid: AtomicI32::new(-1),
                 offer: Mutex::new(offer.map(Ok)),
+                turn: Mutex::default(),
             });
             running.push(probe.clone());
             probe

@@ -8,7 +8,7 @@ use heliofs_proto::v1::{self, FileKind};
 use tokio::time::timeout;
 
 use super::Refresher;
-use crate::coherence::view::{Pages, Writer};
+use crate::coherence::view::Writer;
 use crate::errno::FsResult;
 use crate::types::Entry;
 
@@ -113,44 +113,6 @@ impl Refresher {
             tracing::debug!(ino, ?refreshed, "a query goes on without a refresh");
         }
         refreshed == Ok(Ok(()))
-    }
-
-    /// Shows growth without the inode lock. The view does not rely on its success.
-    pub(super) async fn raise_size(self: &Arc<Self>, ino: u64) -> FsResult<()> {
-        let turns = self.turns(ino);
-        let _turn = turns.raising.lock().await;
-        let _resizing = turns.resize();
-        let (since, least, most) = self.view(ino, |it| (it.version(), it.least(), it.most()));
-        let size = self.names.get_attr(ino).await?.attr.size;
-        let has_grown = self.view(ino, |view| {
-            let has_grown = size > most.max(view.most());
-            if has_grown {
-                view.doubt();
-                view.pages = view.pages.max(Pages::Suspect);
-            }
-            has_grown
-        });
-        if !has_grown {
-            return Ok(());
-        }
-        self.drop_pages(ino, least).await?;
-        let size = self.view(ino, |view| {
-            let size = view.safe_size(size, since);
-            view.widen(size);
-            size
-        });
-        self.blocking(move |it| it.cx.coherence.raise_size_now(ino, size))
-            .await?;
-        // A local truncation may have come first.
-        let is_overtaken = self.view(ino, |view| {
-            view.widen(size);
-            view.doubt();
-            view.has_changed_locally(since)
-        });
-        if is_overtaken {
-            self.cx.coherence.followed.add(ino);
-        }
-        Ok(())
     }
 
     /// A write through `handle` may raise the kernel's size to `end`.
