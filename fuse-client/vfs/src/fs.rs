@@ -13,6 +13,9 @@
 //!
 //! Operations wait through failovers within the session's deadline.
 
+#[doc(hidden)]
+pub mod location;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -270,6 +273,10 @@ impl Fs {
 
     /// The value of an extended attribute. `NODATA` if it isn't set.
     pub async fn get_xattr(&self, ino: u64, name: &[u8]) -> FsResult<Bytes> {
+        if name == location::XATTR.as_bytes() {
+            let location = Box::pin(location::Location::of(self, ino)).await?;
+            return Ok(location.to_bytes());
+        }
         self.names.get_xattr(ino, name).await
     }
 

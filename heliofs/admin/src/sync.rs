@@ -285,7 +285,7 @@ impl Job {
             destination.create(to, &options).await?;
         }
         let single = if single {
-            ends.check_objects(&options).await?;
+            ends.check_objects(&options, &filters).await?;
             Some(single_plan(&source, &destination).await?)
         } else {
             ends.check_trees(&options, &filters, Unreadable::Fail)

@@ -28,6 +28,7 @@ fn the_response_of_a_proxy_means_neither_stored_nor_deleted_nor_missing() {
         ("GET /from?", &[200, 302, 404]),
         ("GET /from/", &[200, 302, 404]),
         ("HEAD /from/", &[302, 404]),
+        ("HEAD /from/a", &[302, 404]),
     ] {
         for status in statuses {
             let s3 = store(&vec![Habit::Intercepts(request, *status); 2], &["from/a"]);
@@ -92,9 +93,39 @@ fn the_objects_of_a_volume_are_deleted_only_for_another_bucket_of_a_volume() {
     let s3 = store(&[], &keys);
     sync(&s3.url("from/"), &s3.url("to/"), "--delete-dst").failure(2, "--exclude /v/");
     assert_eq!(s3.keys(""), keys);
-    s3.put("from/v/.heliofs-volume", b"content");
+    s3.put("from/v/.heliofs-volume", br#"{"uuid":"a"}"#);
+    s3.put("to/v/.heliofs-volume", br#"{"uuid":"a-1-2"}"#);
     sync(&s3.url("from/"), &s3.url("to/"), "--delete-dst").success();
     assert_eq!(s3.keys("to/"), ["to/a", "to/v/.heliofs-volume"]);
+}
+
+#[test]
+fn a_marker_above_the_destination_protects_its_objects() {
+    let keys = ["from/v/d/a", "to/v/.heliofs-volume", "to/v/d/segment"];
+    let s3 = store(&[], &keys);
+    let (from, to) = (s3.url("from/v/d/"), s3.url("to/v/d/"));
+    sync(&from, &to, "--delete-dst").failure(2, "holds the objects");
+    assert_eq!(s3.keys(""), keys);
+    s3.put("to/v/.heliofs-volume", br#"{"uuid":"a-1-2"}"#);
+    s3.put("from/v/.heliofs-volume", br#"{"uuid":"b"}"#);
+    sync(&from, &to, "--delete-dst").failure(2, "holds the objects");
+    s3.put("from/v/.heliofs-volume", br#"{"uuid":"a"}"#);
+    sync(&from, &to, "--delete-dst").success();
+    assert_eq!(s3.keys("to/"), ["to/v/.heliofs-volume", "to/v/d/a"]);
+}
+
+#[test]
+fn the_objects_of_a_volume_move_to_a_bucket_but_not_to_a_gateway_of_an_earlier_release() {
+    let keys = ["from/v/.heliofs-volume", "from/v/segment"];
+    let s3 = store(&[], &keys);
+    s3.gate(|request, _| {
+        (request.target.starts_with("/gateway/") && request.target.len() > 256)
+            .then_some((400, "a part of the key is longer than 255 bytes"))
+    });
+    sync(&s3.url("from/"), &s3.url("gateway/"), "--delete-src").failure(2, "holds the objects");
+    assert_eq!(s3.keys(""), keys);
+    sync(&s3.url("from/"), &s3.url("to/"), "--delete-src").success();
+    assert_eq!(s3.keys(""), [keys[0], "to/v/segment"]);
 }
 
 #[test]

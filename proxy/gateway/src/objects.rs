@@ -14,6 +14,7 @@ pub mod error;
 pub mod find;
 mod join;
 pub mod list;
+mod location;
 pub mod name;
 pub mod parts;
 pub mod put;

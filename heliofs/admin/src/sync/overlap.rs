@@ -4,7 +4,10 @@
 //! several mounts and gateways. Before a sync deletes, it therefore takes a few objects of each end
 //! and searches the complete listing of the other end for them. If a directory has them, they may
 //! be an earlier copy, and a probe that is written to the destination decides.
+//!
+//! No probe reveals a mirror or a volume's own bucket, so each end is also asked for its volume.
 
+mod location;
 mod survey;
 mod volumes;
 
@@ -15,10 +18,10 @@ use heliofs_sdk::{Error, Result};
 
 pub(super) use self::survey::Unreadable;
 use self::survey::{Survey, Surveyor};
+use self::volumes::Volumes;
 use super::Options;
 use super::filter::Filters;
 use super::place::Place;
-use super::tree::Tree;
 
 /// The prefix of a probe's name.
 pub(super) const PROBE: &str = ".heliofs-probe.";
@@ -44,10 +47,7 @@ impl Ends<'_> {
                 let (a, b) = (source.base(), destination.base());
                 source.server() == destination.server() && (a.starts_with(&b) || b.starts_with(&a))
             }
-            (Some(_), Some(_)) => {
-                volumes::are_nested(source, destination, rules.delete_src || rules.delete_dst)
-                    .await?
-            }
+            (Some(_), Some(_)) => Volumes::of(self, rules, filters).await?.are_nested(),
             (Some(volume), None) => {
                 // New objects beside those of the volume do no harm.
                 let below = rules.delete_dst.then_some(filters);
@@ -76,12 +76,18 @@ impl Ends<'_> {
         if options.dry_run || !(rules.delete_src || rules.delete_dst) {
             return Ok(());
         }
+        let volumes = Volumes::of(self, rules, filters).await?;
+        if volumes.are_nested() {
+            return Err(self
+                .overlap()
+                .hint("SRC shows the volume of DST, or a mirror of it"));
+        }
         let surveyor = Surveyor {
             filters,
             unreadable,
         };
         for _ in 0..SEARCHES_MAX {
-            if Box::pin(self.search(options, &surveyor)).await? {
+            if Box::pin(self.search(options, &surveyor, &volumes)).await? {
                 return Ok(());
             }
         }
@@ -90,9 +96,14 @@ impl Ends<'_> {
     }
 
     /// Returns `false` if the search has proved nothing, because the samples of an end are gone.
-    async fn search(&self, options: &Options, surveyor: &Surveyor<'_>) -> Result<bool> {
+    async fn search(
+        &self,
+        options: &Options,
+        surveyor: &Surveyor<'_>,
+        volumes: &Volumes<'_>,
+    ) -> Result<bool> {
         let (source, destination) = (self.source, self.destination);
-        let (rules, filters) = (&options.rules, surveyor.filters);
+        let rules = &options.rules;
         let of_source = surveyor.samples(source).await?;
         let of_destination = surveyor.samples(destination).await?;
         // A move into an empty part of the source loses nothing, but may move files twice. That is
@@ -117,43 +128,44 @@ impl Ends<'_> {
         let (in_source, in_destination) =
             futures::join!(search_source, surveyor.search(destination, &of_source));
         let (in_source, in_destination): (Survey, Survey) = (in_source?, in_destination?);
-        let deleted = if rules.delete_src {
-            &in_source
-        } else {
-            &in_destination
-        };
-        for marker in &deleted.markers {
-            volumes::check_marker(self, marker, rules, filters).await?;
-        }
+        volumes
+            .check_prefixes(&in_source.markers, &in_destination.markers)
+            .await?;
         if of_source.is_empty() || in_destination.has_sample_at_top() {
-            self.compare_inodes("", "", &of_source).await?;
+            self.check_mirror(volumes, "", "", &of_source).await?;
             // `--delete-dst` finds nothing to delete if both ends are the same.
             if rules.delete_src {
                 self.probe("", "").await?;
             }
         }
         for path in in_destination.suspects(source, &of_source).await? {
-            self.compare_inodes("", &path, &of_source).await?;
+            self.check_mirror(volumes, "", &path, &of_source).await?;
             self.probe("", &path).await?;
         }
         for path in in_source.suspects(destination, &of_destination).await? {
-            self.compare_inodes(&path, "", &of_destination).await?;
+            self.check_mirror(volumes, &path, "", &of_destination)
+                .await?;
             self.probe(&path, "").await?;
         }
         Ok(has_any(source, &of_source).await? && has_any(destination, &of_destination).await?)
     }
 
-    /// Fails if the source is a mirror of the mounted destination. It would show a probe too late.
-    async fn compare_inodes(
+    /// Fails if a directory of the source may mirror one of the destination although the locations
+    /// do not say so. A mirror would show a probe too late.
+    async fn check_mirror(
         &self,
+        volumes: &Volumes<'_>,
         in_source: &str,
         in_destination: &str,
         keys: &[String],
     ) -> Result<()> {
-        let is_mirror = self.source.volume().is_some_and(|it| it.welcome().mirror);
-        // A mount may show a mirror. At the same path it may also be a `mount --at` that is restored.
-        let is_mirror = is_mirror
-            || (in_source != in_destination && self.source.tree().is_some_and(Tree::is_on_fuse));
+        if in_source != in_destination && volumes.may_be_nested_mirror() {
+            let hint =
+                "SRC is a mirror; if the directories differ, use tokens for the whole volume";
+            return Err(self.overlap().hint(hint));
+        }
+        // Inode numbers reveal the mounts of earlier releases, and those below the destination.
+        let is_mirror = volumes.source_may_be_mirror();
         let (true, Some(source), Some(destination)) =
             (is_mirror, self.source.tree(), self.destination.tree())
         else {
@@ -168,17 +180,20 @@ impl Ends<'_> {
             if names.while_(format_args!("compare {ours}"))? == Some(1) {
                 return Err(self
                     .overlap()
-                    .hint("SRC shows the volume of DST, or a mirror of it"));
+                    .hint("SRC shows the files of DST; remount a `mount --at` with this release"));
             }
         }
         Ok(())
     }
 
     /// Like [`Ends::check_trees`], for a single object.
-    pub(super) async fn check_objects(&self, options: &Options) -> Result<()> {
-        if options.dry_run
-            || !options.rules.delete_src
-            || self.source.base().file_name() != self.destination.base().file_name()
+    pub(super) async fn check_objects(&self, options: &Options, filters: &Filters) -> Result<()> {
+        if options.dry_run || !options.rules.delete_src {
+            return Ok(());
+        }
+        let volumes = Volumes::of(self, &options.rules, filters).await?;
+        Box::pin(volumes.check_prefixes(&[], &[])).await?;
+        if self.source.base().file_name() != self.destination.base().file_name()
             || self.destination.single().await?.is_none()
         {
             return Ok(());
@@ -207,17 +222,9 @@ impl Ends<'_> {
 
     /// Runs `look` while the destination has an empty object at `key`.
     async fn with_probe<T>(&self, key: &str, look: impl Future<Output = Result<T>>) -> Result<T> {
-        let probe = PlainObject {
-            key: key.to_owned(),
-            bytes: 0,
-            modified: 0,
-        };
         self.destination.touch(key).await?;
         let seen = look.await;
-        // Credentials that may only add objects are enough for a move.
-        if let Err(error) = self.destination.delete(&probe).await {
-            tracing::warn!(key = probe.key, %error, "cannot remove an empty probe from DST");
-        }
+        remove_probe(self.destination, key).await;
         seen
     }
 
@@ -231,6 +238,18 @@ impl Ends<'_> {
         Error::usage(format!(
             "{source} and {destination} overlap: one contains the other"
         ))
+    }
+}
+
+async fn remove_probe(destination: &Place, key: &str) {
+    let probe = PlainObject {
+        key: key.to_owned(),
+        bytes: 0,
+        modified: 0,
+    };
+    // Credentials that may only add objects are enough for a move.
+    if let Err(error) = destination.delete(&probe).await {
+        tracing::warn!(key, %error, "cannot remove an empty probe from DST");
     }
 }
 

@@ -86,8 +86,12 @@ impl Tree {
 
     /// Whether this may be in a mounted volume.
     pub(crate) fn is_on_fuse(&self) -> bool {
+        // The destination of a single file need not exist yet.
+        let mut paths = self.root.ancestors();
         self.files.volume().is_none()
-            && rustix::fs::statfs(&self.root).is_ok_and(|it| it.f_type == libc::FUSE_SUPER_MAGIC)
+            && paths
+                .find_map(|it| rustix::fs::statfs(it).ok())
+                .is_some_and(|it| it.f_type == libc::FUSE_SUPER_MAGIC)
     }
 
     pub(crate) fn is_mount_root(&self) -> bool {

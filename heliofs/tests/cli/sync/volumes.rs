@@ -11,7 +11,7 @@ use crate::support::mirror::{catch_up, mirror_of};
 use crate::support::odd_s3::OddS3;
 use crate::support::secured::Secured;
 use crate::support::token::token;
-use crate::support::{Cluster, Ran, noise, scratch};
+use crate::support::{Cluster, Mount, Ran, noise, scratch};
 
 /// A cluster with the volume `vol`, and its URL. Each file holds its own key.
 fn volume(flags: &[&str], keys: &[&str]) -> (Cluster, String) {
@@ -27,6 +27,21 @@ fn volume(flags: &[&str], keys: &[&str]) -> (Cluster, String) {
 
 fn sync(cluster: &Cluster, arguments: &[&str]) -> Ran {
     cluster.run_with(&[&["sync"][..], arguments].concat(), keys)
+}
+
+/// Gives the source and the destination the credentials of their gateways, if they need any.
+fn sync_through(cluster: &Cluster, gateways: [&Gateway; 2], arguments: &[&str]) -> Ran {
+    cluster.run_with(&[&["sync"][..], arguments].concat(), |command| {
+        for (side, suffix) in ["", "2"].into_iter().enumerate() {
+            if arguments[side].starts_with("http:") {
+                command.env(format!("HELIOFS_ACCESS_KEY{suffix}"), "heliofs");
+                command.env(
+                    format!("HELIOFS_SECRET_KEY{suffix}"),
+                    &gateways[side].secret,
+                );
+            }
+        }
+    })
 }
 
 /// The found, copied, skipped and deleted files of a run that must succeed.
@@ -230,11 +245,7 @@ fn a_volume_overlaps_its_mount_and_its_gateway() {
         [&served, &url, "--delete-dst"],
         [&url, &served, "--delete-dst"],
     ] {
-        let ran = cluster.run_with(&["sync", from, to, flag], |command| {
-            command.env("HELIOFS_ACCESS_KEY", "heliofs");
-            command.env("HELIOFS_SECRET_KEY", &gateway.secret);
-        });
-        ran.failure(2, "overlap");
+        sync_through(&cluster, [&gateway; 2], &[from, to, flag]).failure(2, "overlap");
     }
     fs::remove_file(link).unwrap();
     assert_eq!(names(&cluster, &url), all);
@@ -248,4 +259,84 @@ fn a_volume_overlaps_its_mount_and_its_gateway() {
         );
     }
     mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_and_a_gateway_overlap_the_prefix_of_their_volume() {
+    let (cluster, url) = volume(&[], &["bucket/a"]);
+    let (mount, gateway) = (cluster.mount("vol"), Gateway::of(&cluster, "vol", &[]));
+    let bucket = cluster.directory.join("bucket");
+    write(&bucket, "vol/x/object", b"1");
+    let (inside, object) = (bucket.join("vol/x"), bucket.join("vol/x/object"));
+    let served = format!("{}/bucket/", gateway.url);
+    for shown in [text(&mount.path), &served] {
+        for [from, to, flag] in [
+            [text(&bucket), shown, "--delete-src"],
+            [text(&object), shown, "--delete-src"],
+            [text(&inside), shown, "--delete-src"],
+            [text(&inside), shown, "--delete-dst"],
+            [shown, text(&inside), "--delete-src"],
+            [shown, text(&inside), "--delete-dst"],
+        ] {
+            let arguments = [from, to, flag, "--include=.heliofs-volume"];
+            sync_through(&cluster, [&gateway; 2], &arguments).failure(2, "at the other end");
+        }
+    }
+    assert!(object.exists());
+    assert_eq!(names(&cluster, &url), ["bucket/a"]);
+    mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mirror_overlaps_its_source_under_every_kind_of_address() {
+    let (source, url) = volume(&[], &["bucket/d/a", "bucket/e/b"]);
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, "vol");
+    let mounts = [&mirror, &source].map(|it| it.mount("vol"));
+    let gateways = [&mirror, &source].map(|it| Gateway::of(it, "vol", &[]));
+    let copy = |from: &str, to: &str, directory: &str| {
+        let (from, to) = (
+            format!("{from}/bucket/d/"),
+            format!("{to}/bucket/{directory}"),
+        );
+        sync_through(&source, gateways.each_ref(), &[&from, &to, "--delete-dst"])
+    };
+    for from in [text(&mounts[0].path), &gateways[0].url] {
+        for to in [text(&mounts[1].path), &gateways[1].url, &url] {
+            for directory in ["", "d/"] {
+                copy(from, to, directory).failure(2, "or a mirror of it");
+            }
+        }
+    }
+    for directory in ["e/", "new/"] {
+        copy(&gateways[0].url, &gateways[1].url, directory).success();
+    }
+    assert_eq!(
+        names(&source, &url),
+        ["bucket/d/a", "bucket/e/a", "bucket/new/a"]
+    );
+    for mount in mounts {
+        mount.unmount();
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_of_the_past_can_roll_its_volume_back() {
+    let (cluster, url) = volume(&["--backup-retention", "1h"], &["d/a"]);
+    cluster.run(&["backup", "mark", &url, "before"]).success();
+    let directory = format!("{url}/d");
+    synced(
+        &cluster,
+        &[&format!("{directory}/a"), &format!("{directory}/b")],
+    );
+    let past = Mount::of(&cluster, "vol", &["--at", "before", "--cache-size", "0"]);
+    synced(
+        &cluster,
+        &[text(&past.join("d")), &directory, "--delete-dst"],
+    );
+    assert_eq!(names(&cluster, &url), ["d/a"]);
+    past.unmount();
 }

@@ -154,6 +154,16 @@ impl Answers {
         headers: &HeaderMap,
     ) -> Answer<GetObjectOutput> {
         check_version(ask.version_id.as_deref())?;
+        let location = self.objects.location(&ask.bucket, &ask.key).await;
+        if let Some(location) = location.map_err(refusal)? {
+            return Ok(S3Response::new(GetObjectOutput {
+                content_length: i64::try_from(location.len()).ok(),
+                e_tag: etag("location"),
+                last_modified: Some(time(0)),
+                body: Some(s3s::Body::from(location).into()),
+                ..GetObjectOutput::default()
+            }));
+        }
         let object = self.find(&ask.bucket, &ask.key).await?;
         let reading = Reading {
             if_match: ask.if_match.take(),
@@ -201,6 +211,15 @@ impl Answers {
         headers: &HeaderMap,
     ) -> Answer<HeadObjectOutput> {
         check_version(ask.version_id.as_deref())?;
+        let location = self.objects.location(&ask.bucket, &ask.key).await;
+        if let Some(location) = location.map_err(refusal)? {
+            return Ok(S3Response::new(HeadObjectOutput {
+                content_length: i64::try_from(location.len()).ok(),
+                e_tag: etag("location"),
+                last_modified: Some(time(0)),
+                ..HeadObjectOutput::default()
+            }));
+        }
         let object = self.find(&ask.bucket, &ask.key).await?;
         let reading = Reading {
             if_match: ask.if_match.take(),

@@ -1,108 +1,190 @@
 //! The overlaps that only volumes have: with themselves, their mirrors and their own buckets.
 
-use std::io;
-use std::path::Path;
-
+use blockstore::object::PlainObject;
 use blockstore::object::marker::MARKER_NAME;
-use heliofs_proto::ids::Ino;
-use heliofs_proto::v1::{FileKind, StorageConfig, Welcome};
 use heliofs_sdk::internal::While;
 use heliofs_sdk::internal::blocking::Inode;
 use heliofs_sdk::{Error, ErrorKind, Result};
+use heliofs_vfs::fs::location::{Location, origin};
 
 use super::Ends;
+use super::location::{locate, may_hide_volume};
 use crate::sync::Rules;
 use crate::sync::filter::Filters;
 use crate::sync::place::{PIECE, Place};
-use crate::sync::tree::{Tree, is_absent};
+use crate::sync::tree::Tree;
 
-fn buckets(welcome: &Welcome) -> Vec<&StorageConfig> {
-    welcome.storage.iter().chain(&welcome.second).collect()
+/// One end, and the volume that it shows.
+struct End<'a> {
+    place: &'a Place,
+    location: Option<Location>,
 }
 
-/// Where a path is in a volume.
-struct Position {
-    /// The inode of the path, if it exists.
-    own: Option<u64>,
-    /// That and the inodes above it, as far as the access token shows them.
-    ancestors: Vec<u64>,
+/// Both ends, after they were asked which volumes they show.
+pub(super) struct Volumes<'a> {
+    source: End<'a>,
+    destination: End<'a>,
+    rules: &'a Rules,
+    filters: &'a Filters,
 }
 
-impl Position {
-    fn find(root: &Inode, path: &Path) -> io::Result<Self> {
-        let mut attr = match (root.resolve(path), path.parent()) {
-            (Err(error), Some(parent)) if is_absent(&error) => {
-                return Ok(Self {
-                    own: None,
-                    ..Self::find(root, parent)?
-                });
-            }
-            (found, _) => found?,
-        };
-        let mut ancestors = Vec::new();
-        // The recorded parent of a file with several names need not be the one in the path, and a
-        // file contains nothing.
-        let is_directory = attr.kind() == FileKind::Directory;
-        while attr.ino != Ino::ROOT.0 && !ancestors.contains(&attr.ino) {
-            ancestors.push(attr.ino);
-            if is_directory {
-                attr = root.at(attr.parent).attr()?;
-            }
-        }
-        // A directory token shows its directory as the root.
-        ancestors.extend(Some(root.welcome().directory).filter(|ino| *ino != 0));
-        ancestors.push(Ino::ROOT.0);
+impl<'a> Volumes<'a> {
+    pub(super) async fn of(
+        ends: &Ends<'a>,
+        rules: &'a Rules,
+        filters: &'a Filters,
+    ) -> Result<Self> {
         Ok(Self {
-            own: ancestors.first().copied(),
-            ancestors,
+            source: End {
+                place: ends.source,
+                location: Box::pin(locate(ends.source)).await?,
+            },
+            destination: End {
+                place: ends.destination,
+                location: Box::pin(locate(ends.destination)).await?,
+            },
+            rules,
+            filters,
         })
     }
 
-    async fn of(place: &Place, root: &Inode) -> Result<Self> {
-        let (root, path) = (root.clone(), place.base());
-        let files = place.tree().expect("a volume is a tree").files();
-        let found = files.run(move |_| Self::find(&root, &path)).await;
-        found.while_(format_args!("find {}", place.shown()))
+    /// Whether both ends are in one volume, and one contains the other. A mirror counts as its
+    /// source if the sync deletes, because it may lack the newest files.
+    pub(super) fn are_nested(&self) -> bool {
+        let (Some(a), Some(b)) = (&self.source.location, &self.destination.location) else {
+            return false;
+        };
+        let deletes = self.rules.delete_src || self.rules.delete_dst;
+        (a.has_volume_of(b) || (deletes && a.is_mirror)) && (a.contains(b) || b.contains(a))
     }
 
-    fn contains(&self, other: &Self) -> bool {
-        self.own.is_some_and(|ino| other.ancestors.contains(&ino))
+    /// Whether the source is a mirror, and a directory token hides how the ends are related.
+    pub(super) fn may_be_nested_mirror(&self) -> bool {
+        let (Some(a), Some(b)) = (&self.source.location, &self.destination.location) else {
+            return false;
+        };
+        a.is_mirror && (a.may_be_hidden_above(b) || b.may_be_hidden_above(a))
     }
-}
 
-/// Whether both places are in one volume, and one contains the other. A mirror counts as its source
-/// if the sync `deletes`, because it may lack the newest files.
-pub(super) async fn are_nested(a: &Place, b: &Place, deletes: bool) -> Result<bool> {
-    let (Some(root_a), Some(root_b)) = (a.volume(), b.volume()) else {
-        return Ok(false);
-    };
-    let (ours, theirs) = (root_a.welcome(), root_b.welcome());
-    let is_shared =
-        |bucket: &StorageConfig| buckets(&theirs).iter().any(|it| it.uuid == bucket.uuid);
-    let is_same = (ours.cluster_id, ours.volume_id) == (theirs.cluster_id, theirs.volume_id);
-    let is_related = is_same || (deletes && ours.mirror);
-    if !is_related || !buckets(&ours).into_iter().any(is_shared) {
-        return Ok(false);
+    pub(super) fn source_may_be_mirror(&self) -> bool {
+        match &self.source.location {
+            Some(location) => location.is_mirror,
+            None => self.source.place.tree().is_some_and(Tree::is_on_fuse),
+        }
     }
-    let (a, b) = (
-        Position::of(a, root_a).await?,
-        Position::of(b, root_b).await?,
-    );
-    Ok(a.contains(&b) || b.contains(&a))
-}
 
-/// Whether `place` has the marker of one of the buckets of `volume` at `key`.
-async fn has_marker(place: &Place, key: &str, volume: &Inode) -> Result<bool> {
-    let marker = match place.find(key).await {
-        Ok(Some(marker)) => marker,
-        Ok(None) => return Ok(false),
-        Err(error) => match error.kind() {
-            // The place may not exist yet, and its credentials may end at its prefix.
-            ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied => {
-                return Ok(false);
+    /// Fails if a sync that deletes would harm a volume whose prefix is around or within an end.
+    /// The arguments are the keys of the markers in the two listings.
+    pub(super) async fn check_prefixes(
+        &self,
+        in_source: &[String],
+        in_destination: &[String],
+    ) -> Result<()> {
+        let (source, destination) = (&self.source, &self.destination);
+        let mut in_destination = in_destination.to_vec();
+        // New objects beside a volume's prefix do no harm.
+        in_destination.retain(|key| self.rules.delete_dst || key == MARKER_NAME);
+        for (end, other, listed, is_deleted) in [
+            (source, destination, in_source, self.rules.delete_src),
+            (
+                destination,
+                source,
+                &in_destination[..],
+                self.rules.delete_dst,
+            ),
+        ] {
+            if !is_deleted && other.location.is_none() {
+                continue;
             }
-            _ => return Err(error),
-        },
+            for marker in Marker::all(end.place, listed).await? {
+                let directory = marker.key.strip_suffix(MARKER_NAME).unwrap_or_default();
+                if let Some(volume) = &other.location
+                    && has_marker(&marker.base, &marker.key, &volume.origin).await?
+                {
+                    return Err(holds_objects(end.place, directory, OTHER_END));
+                }
+                if is_deleted && !self.may_delete(&marker, other).await? {
+                    let whose = "a volume, which the sync would delete";
+                    return Err(holds_objects(end.place, directory, whose));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the objects of a volume that `other` is not known to show may be deleted.
+    async fn may_delete(&self, marker: &Marker, other: &End<'_>) -> Result<bool> {
+        // Whoever includes the marker means to handle a volume's objects.
+        if self.filters.keeps(&marker.key) {
+            return Ok(true);
+        }
+        // A move loses nothing, unless it leads into the very volume.
+        if self.rules.delete_src {
+            return Ok(other.location.is_some() || !may_hide_volume(other.place).await?);
+        }
+        // One bucket of a volume may be made equal to another.
+        let Some(base) = above(other.place, marker.levels) else {
+            return Ok(false);
+        };
+        match read_origin(&marker.base, &marker.key).await? {
+            Some(origin) => has_marker(&base, &marker.key, &origin).await,
+            None => Ok(false),
+        }
+    }
+}
+
+/// A volume's marker, which has `key` in `base`.
+struct Marker {
+    base: Place,
+    /// How far `base` is above the end.
+    levels: usize,
+    key: String,
+}
+
+impl Marker {
+    /// Those that the listing of `place` has shown, and those above it.
+    async fn all(place: &Place, listed: &[String]) -> Result<Vec<Self>> {
+        let mut markers = Vec::new();
+        for key in listed {
+            markers.push(Self {
+                base: place.clone(),
+                levels: 0,
+                key: key.clone(),
+            });
+        }
+        let mut levels = 1;
+        while let Some(base) = above(place, levels) {
+            if find_marker(&base, MARKER_NAME).await?.is_some() {
+                let key = MARKER_NAME.to_owned();
+                markers.push(Self { base, levels, key });
+            }
+            levels += 1;
+        }
+        Ok(markers)
+    }
+}
+
+fn above(place: &Place, levels: usize) -> Option<Place> {
+    Some(place.at(place.base().ancestors().nth(levels)?.to_owned()))
+}
+
+async fn find_marker(place: &Place, key: &str) -> Result<Option<PlainObject>> {
+    place.find(key).await.or_else(|error| match error.kind() {
+        // The place may not exist yet, and its credentials may end at its prefix.
+        ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied => Ok(None),
+        _ => Err(error),
+    })
+}
+
+/// Whether `place` has, at `key`, the marker of a bucket of the volume with this [`origin`].
+async fn has_marker(place: &Place, key: &str, origin: &str) -> Result<bool> {
+    Ok(read_origin(place, key).await?.as_deref() == Some(origin))
+}
+
+/// The [`origin`] that a marker names, unless it is missing or damaged.
+async fn read_origin(place: &Place, key: &str) -> Result<Option<String>> {
+    let Some(marker) = find_marker(place, key).await? else {
+        return Ok(None);
     };
     let read = async {
         let reader = place.open(key, marker.bytes, None).await?;
@@ -111,8 +193,9 @@ async fn has_marker(place: &Place, key: &str, volume: &Inode) -> Result<bool> {
     let bytes = read
         .await
         .while_(format_args!("read {key} of {}", place.shown()))?;
-    let (text, welcome) = (String::from_utf8_lossy(&bytes), volume.welcome());
-    Ok(buckets(&welcome).iter().any(|it| text.contains(&it.uuid)))
+    let marker: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let origin = marker["uuid"].as_str().and_then(|it| it.split('-').next());
+    Ok(origin.map(str::to_owned))
 }
 
 fn holds_objects(place: &Place, directory: &str, whose: &str) -> Error {
@@ -135,10 +218,10 @@ pub(super) async fn check_bucket(
     below: Option<&Filters>,
 ) -> Result<()> {
     let (base, welcome) = (place.base(), volume.welcome());
-    let prefix = welcome.prefix.trim_matches('/');
+    let (prefix, origin) = (welcome.prefix.trim_matches('/'), origin(&welcome));
     for above in base.ancestors() {
         if above.ends_with(prefix)
-            && has_marker(&place.at(above.to_owned()), MARKER_NAME, volume).await?
+            && has_marker(&place.at(above.to_owned()), MARKER_NAME, origin).await?
         {
             return Err(holds_objects(place, "", OTHER_END));
         }
@@ -146,7 +229,7 @@ pub(super) async fn check_bucket(
     let Some(filters) = below else {
         return Ok(());
     };
-    for bucket in buckets(&welcome) {
+    for bucket in welcome.storage.iter().chain(&welcome.second) {
         let address = format!("{}/{prefix}/", bucket.bucket.trim_end_matches('/'));
         for (at, _) in address.match_indices('/') {
             let directory = &address[at + 1..];
@@ -156,47 +239,11 @@ pub(super) async fn check_bucket(
             if is_key
                 && !directory.is_empty()
                 && filters.keeps(directory)
-                && has_marker(place, &format!("{directory}{MARKER_NAME}"), volume).await?
+                && has_marker(place, &format!("{directory}{MARKER_NAME}"), origin).await?
             {
                 return Err(holds_objects(place, directory, OTHER_END));
             }
         }
-    }
-    Ok(())
-}
-
-/// Fails if the sync must not delete the objects beside the marker at `key`.
-pub(super) async fn check_marker(
-    ends: &Ends<'_>,
-    key: &str,
-    rules: &Rules,
-    filters: &Filters,
-) -> Result<()> {
-    let (place, other) = if rules.delete_src {
-        (ends.source, ends.destination)
-    } else {
-        (ends.destination, ends.source)
-    };
-    let directory = key.strip_suffix(MARKER_NAME).unwrap_or_default();
-    if let Some(volume) = other.volume()
-        && has_marker(place, key, volume).await?
-    {
-        return Err(holds_objects(place, directory, OTHER_END));
-    }
-    // A mount or a gateway does not say which volume it shows. Whoever includes the marker means to
-    // handle a volume's objects, and so does a sync between two buckets of a volume.
-    let is_meant = filters.keeps(key)
-        || if rules.delete_src {
-            !other.tree().is_some_and(Tree::is_on_fuse)
-        } else {
-            other.find(key).await?.is_some()
-        };
-    if !is_meant {
-        return Err(holds_objects(
-            place,
-            directory,
-            "a volume, which the sync would delete",
-        ));
     }
     Ok(())
 }
