@@ -471,6 +471,7 @@ impl State {
         let leased = self.leased();
         self.directories.clear();
         self.nodes.clear();
+        self.queue.forget_trees();
         for ino in &leased {
             self.pins.unpin(*ino);
         }

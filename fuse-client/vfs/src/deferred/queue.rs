@@ -109,6 +109,8 @@ pub(crate) struct Queue {
     last_inherited: u64,
     /// The batch that it had in flight, until that is sent again.
     inherited_batch: Option<SentBatch>,
+    /// The mount has forgotten the trees that the operations up to this number act on.
+    trees_forgotten_to: u64,
     /// Nothing is sent.
     is_paused: bool,
 }
@@ -130,6 +132,7 @@ impl Queue {
             self.defer(operation, now);
         }
         self.last_inherited = self.last_deferred;
+        self.forget_trees();
         self.inherited_batch = backlog.batch;
         self.is_paused = true;
     }
@@ -143,10 +146,15 @@ impl Queue {
         !self.is_done_up_to(self.last_inherited)
     }
 
-    /// The directories that inherited operations rename. Nobody knows any more what is below them.
-    pub(super) fn inherited_moves(&self) -> Vec<u64> {
-        let inherited = self.entries.range(..=self.last_inherited);
-        let moves = inherited.filter(|(_, entry)| entry.moves_directory);
+    /// The mount no longer knows what is below the directories that the queue renames.
+    pub(super) fn forget_trees(&mut self) {
+        self.trees_forgotten_to = self.last_deferred;
+    }
+
+    /// Those directories.
+    pub(super) fn forgotten_trees(&self) -> Vec<u64> {
+        let earlier = self.entries.range(..=self.trees_forgotten_to);
+        let moves = earlier.filter(|(_, entry)| entry.moves_directory);
         let moves = moves.filter_map(|(_, entry)| entry.deferred());
         moves.map(|queued| queued.inos[0]).collect()
     }

@@ -47,7 +47,7 @@ pub(crate) fn reject(
     };
     let loss = Loss::of_operation(Cause::RejectedOperation, errno);
     let mut incomplete = HashSet::new();
-    let unknown_trees = queue.inherited_moves();
+    let unknown_trees = queue.forgotten_trees();
     queue.revise(|queued| {
         if let Some((loser, winner)) = merged {
             reparent(queued, loser, winner);

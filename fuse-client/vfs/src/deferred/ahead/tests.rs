@@ -318,6 +318,20 @@ fn a_lost_file_cancels_the_removal_of_its_source_and_the_rename_of_its_ancestors
 }
 
 #[test]
+fn a_second_rejection_still_cancels_the_rename_of_an_incomplete_tree() {
+    let mut state = leased();
+    let top = create(&mut state, 10, "top", FileKind::Directory).ino;
+    let sub = create(&mut state, top, "sub", FileKind::Directory).ino;
+    let sent = state.take(64);
+    state.took_effect(&sent, at(2));
+    create(&mut state, 10, "apart", FileKind::File);
+    create(&mut state, sub, "inside", FileKind::File);
+    answered(state.rename((10, &name("top")), (10, &name("done")), false, BY)).unwrap();
+    assert_eq!(lose(&mut state, Rejected::One(3)), [3]);
+    assert_eq!(lose(&mut state, Rejected::One(4)), [4, 5]);
+}
+
+#[test]
 fn only_an_idle_mount_returns_the_tree_below_a_recalled_directory() {
     let (mut state, now) = (leased(), Instant::now());
     let top = create(&mut state, 10, "top", FileKind::Directory).ino;
