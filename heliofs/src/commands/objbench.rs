@@ -6,6 +6,7 @@ use blockstore::{Bucket, StoreError, StoreOptions};
 use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
+use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::StorageConfig;
 use object_store::PutPayload;
 use serde_json::json;
@@ -110,6 +111,12 @@ fn payload(length: u64, seed: u64) -> Bytes {
         .collect()
 }
 
+/// Only objects that are named like segments get the storage class. An id's low byte selects the
+/// directory, and it stays 0 so that the benchmark does not measure the creation of directories.
+fn name(kind: &str, n: u32) -> String {
+    format!("{kind}/{}", SegmentId(u64::from(n) << 8).object_name())
+}
+
 async fn measure(bucket: &Bucket, options: &Options, json: bool) -> Outcome<(Vec<Measured>, bool)> {
     let (large, small) = (options.objects, options.small_objects);
     let steps = u64::from(large) * 2 + u64::from(small) * 3;
@@ -128,13 +135,13 @@ async fn measure(bucket: &Bucket, options: &Options, json: bool) -> Outcome<(Vec
         measured.push(
             several(put, count, length, options.threads, &bar, |n| {
                 let payload = PutPayload::from_bytes(data.clone());
-                async move { bucket.put_new(&format!("{kind}/{n}"), payload, sum).await }
+                async move { bucket.put_new(&name(kind, n), payload, sum).await }
             })
             .await?,
         );
         measured.push(
             several(get, count, length, options.threads, &bar, |n| async move {
-                let got = bucket.get_range(&format!("{kind}/{n}"), 0..length).await?;
+                let got = bucket.get_range(&name(kind, n), 0..length).await?;
                 match crc32fast::hash(&got) == sum {
                     true => Ok(()),
                     false => Err(StoreError::Invalid(format!(
@@ -162,12 +169,12 @@ async fn measure(bucket: &Bucket, options: &Options, json: bool) -> Outcome<(Vec
     let other = payload(100, 9);
     let sum = crc32fast::hash(&other);
     let again = bucket
-        .put_new("large/0", PutPayload::from_bytes(other), sum)
+        .put_new(&name("large", 0), PutPayload::from_bytes(other), sum)
         .await;
     let conditional = matches!(again, Err(StoreError::AlreadyExists { .. }));
     measured.push(
         several("delete", small, 0, options.threads, &bar, |n| async move {
-            bucket.delete(&format!("small/{n}")).await
+            bucket.delete(&name("small", n)).await
         })
         .await?,
     );

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::StorageConfig;
 
-use crate::support::odd_s3::{Habit, OddS3};
+use crate::support::odd_s3::{Habit, OddS3, with_key};
 
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
 const CLASS: &str = "x-amz-storage-class";
@@ -35,6 +35,10 @@ fn sent(s3: &OddS3) -> [String; 3] {
     let [head] = &s3.take_heads()[..] else {
         panic!("expected one request");
     };
+    settings_of(head)
+}
+
+fn settings_of(head: &str) -> [String; 3] {
     [ENCRYPTION, &format!("{ENCRYPTION}-aws-kms-key-id"), CLASS].map(|name| {
         let prefix = format!("{name}: ");
         let value = head.lines().find_map(|line| line.strip_prefix(&prefix));
@@ -68,6 +72,26 @@ async fn every_put_is_encrypted_and_only_segments_get_the_storage_class() {
         plain.put("object", Bytes::new()).await.unwrap();
         assert_eq!(sent(&s3)[..2], settings[..2]);
     }
+}
+
+#[test]
+fn objbench_stores_its_objects_with_the_requested_encryption_and_storage_class() {
+    let s3 = OddS3::start(&[]);
+    let line = format!(
+        "objbench {} --objects 2 --small-objects 2 --block-size 64K --json \
+         --sse aes256 --storage-class standard_ia",
+        s3.url("b")
+    );
+    let words: Vec<_> = line.split(' ').collect();
+    let report = with_key("key", &words).success().json();
+    assert_eq!(report["conditional_put"], true, "{report}");
+    let mut puts = s3.take_heads();
+    puts.retain(|head| head.starts_with("PUT "));
+    assert!(puts.len() >= 4, "{puts:?}");
+    for put in puts {
+        assert_eq!(settings_of(&put), ["AES256", "", "STANDARD_IA"], "{put}");
+    }
+    assert_eq!(s3.keys(""), [""; 0]);
 }
 
 #[tokio::test]
