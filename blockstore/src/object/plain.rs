@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use heliofs_proto::v1::StorageConfig;
 use object_store::path::Path;
-use object_store::{GetRange, ObjectMeta, PutMode};
+use object_store::{Attribute, Attributes, GetRange, ObjectMeta, PutMode};
 
 use self::ordered::Pages;
 use super::backend::layout;
@@ -52,10 +52,13 @@ pub struct PlainBucket {
     requests: Arc<Requests>,
     service: &'static str,
     place: S3Place,
+    /// Those of every new object.
+    attributes: Attributes,
 }
 
 impl PlainBucket {
     /// Opens the bucket and prefix that `config` names in S3, Azure or GCS. Sends nothing.
+    /// On S3 and GCS, all new objects get its storage class.
     ///
     /// Errors: `Invalid`.
     pub fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Self, StoreError> {
@@ -74,11 +77,16 @@ impl PlainBucket {
         Path::parse(&place.prefix)
             .map_err(|error| StoreError::Invalid(format!("`{}`: {error}", config.bucket)))?;
         let metrics = Arc::new(Metrics::new(&place.bucket, options.registry.as_ref()));
+        let mut attributes = Attributes::new();
+        if !config.storage_class.is_empty() && service != layout::AZURE {
+            attributes.insert(Attribute::StorageClass, config.storage_class.into());
+        }
         Ok(Self {
             client,
             requests: Arc::new(Requests::new(options, metrics)),
             service,
             place,
+            attributes,
         })
     }
 
@@ -115,7 +123,10 @@ impl PlainBucket {
             )));
         }
         match Path::parse(&whole) {
-            Ok(path) if path.as_ref() == whole && !whole.is_empty() => Ok(self.client.object(path)),
+            Ok(path) if path.as_ref() == whole && !whole.is_empty() => Ok(Object {
+                attributes: self.attributes.clone(),
+                ..self.client.object(path)
+            }),
             Ok(_) => Err(StoreError::Invalid(format!(
                 "`{whole}` is not a valid object key"
             ))),

@@ -23,7 +23,7 @@ use crate::show::failure::{Failure, Outcome};
 use crate::show::units::{self, show_size};
 use crate::show::{output, progress};
 use crate::target::buckets::find_keys;
-use crate::target::storage::{Encrypting, region_of};
+use crate::target::storage::{Writing, region_of};
 
 /// The source, the destination and what to copy.
 #[derive(Args)]
@@ -124,7 +124,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
     #[command(flatten)]
-    encrypting: Encrypting,
+    writing: Writing,
     #[command(flatten)]
     volumes: VolumeFlags,
 }
@@ -157,7 +157,8 @@ enum Prepared {
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let keys = keys(&options)?;
     let mut access = Access::default();
-    access.sse = options.encrypting.kind()?;
+    let settings = options.writing.settings()?;
+    (access.sse, access.storage_class) = (settings.sse, settings.storage_class);
     let copied = match volumes::open(&options, &keys, &mut access).await {
         Ok(()) => Box::pin(copy(options, keys, &access, json)).await,
         Err(failure) => Err(failure),

@@ -75,6 +75,24 @@ async fn every_put_is_encrypted_and_only_segments_get_the_storage_class() {
 }
 
 #[test]
+fn sync_gives_the_storage_class_to_whole_and_to_multipart_objects() {
+    let (s3, source) = (OddS3::start(&[]), crate::support::scratch());
+    std::fs::write(source.path().join("small"), "x").unwrap();
+    std::fs::write(source.path().join("large"), vec![1; (8 << 20) + 1]).unwrap();
+    let (from, to) = (format!("{}/", source.path().display()), s3.url("b/"));
+    with_key(
+        "key",
+        &["sync", &from, &to, "--storage-class", "standard_ia"],
+    )
+    .success();
+    let heads = s3.take_heads();
+    for request in ["PUT /b/small", "POST /b/large?uploads"] {
+        let head = heads.iter().find(|it| it.starts_with(request)).unwrap();
+        assert_eq!(settings_of(head), ["", "", "STANDARD_IA"], "{head}");
+    }
+}
+
+#[test]
 fn objbench_stores_its_objects_with_the_requested_encryption_and_storage_class() {
     let s3 = OddS3::start(&[]);
     let line = format!(

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use heliofs_proto::v1::StorageConfig;
-use object_store::ObjectStore;
 use object_store::path::Path;
+use object_store::{Attributes, ObjectStore};
 
 use super::temporary;
 use crate::object::backend::{self, Backend};
@@ -59,6 +59,7 @@ impl Client {
             client: Arc::clone(self),
             path,
             closed: None,
+            attributes: Attributes::new(),
         }
     }
 
@@ -98,6 +99,8 @@ pub(in crate::object) struct Object {
     pub(in crate::object) path: Path,
     /// Is set to the reason once nothing may be stored or deleted at this address.
     pub(in crate::object) closed: Option<Arc<OnceLock<String>>>,
+    /// What a multipart upload or an exact put stores with it.
+    pub(in crate::object) attributes: Attributes,
 }
 
 impl Object {

@@ -55,7 +55,8 @@ impl Requests {
         })?;
         let (store, path) = (Arc::clone(&remote.paged), &object.path);
         let attempt = || async {
-            let begun = store.create_multipart(path).await;
+            let options = object.attributes.clone().into();
+            let begun = store.create_multipart_opts(path, options).await;
             begun.map_err(|error| as_error("begin", path.as_ref(), error))
         };
         let id = self.run("begin", object.key(), 0, attempt).await?;

@@ -1,7 +1,7 @@
 //! PUT and DELETE.
 
 use bytes::Bytes;
-use object_store::{ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
+use object_store::{ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion};
 
 use super::{Object, Pending, Requests, Target, removed, temporary};
 use crate::StoreError;
@@ -91,10 +91,9 @@ async fn put_once(
     let is_guarded = matches!(how, Put::New) && client.has_conditions();
     let stored = match how {
         Put::Exactly(mode) => {
-            backend
-                .store
-                .put_opts(path, payload, mode.clone().into())
-                .await
+            let mut options = PutOptions::from(mode.clone());
+            options.attributes = object.attributes.clone();
+            backend.store.put_opts(path, payload, options).await
         }
         Put::New if is_guarded => backend.put(path, payload, PutMode::Create).await,
         Put::New | Put::Replace => backend.put(path, payload, PutMode::Overwrite).await,

@@ -22,6 +22,8 @@ pub struct Access {
     pub destination_volume: Option<Volume>,
     /// The server-side encryption of objects in a destination bucket.
     pub sse: Option<ServerSideEncryption>,
+    /// Their storage class, on S3 and GCS.
+    pub storage_class: Option<String>,
 }
 
 impl Access {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use blockstore::object::backend::layout::service_named_by;
+use blockstore::object::backend::layout::{AZURE, Layout, service_named_by};
 use blockstore::object::{From, PlainBucket, PlainObject, RateLimit};
 use blockstore::{Kind, StoreError, StoreOptions};
 use bytes::Bytes;
@@ -181,9 +181,16 @@ impl Place {
                 if role == Role::Destination {
                     let settings = WriteSettings {
                         sse: access.sse.clone(),
-                        storage_class: None,
+                        storage_class: access.storage_class.clone(),
                     };
                     settings.apply(&mut storage)?;
+                    // `object_store` cannot give a tier to a blob that is uploaded in parts.
+                    if !storage.storage_class.is_empty()
+                        && Layout::of(&storage.storage).service == AZURE
+                    {
+                        return Err(Error::usage("sync cannot set an access tier on Azure")
+                            .hint("set the account's default tier, or add a lifecycle rule"));
+                    }
                 }
                 let bucket = PlainBucket::open(&storage, &store_options(options))
                     .map_err(|error| Error::usage(format!("{}: {error}", role.name())))?;
@@ -199,8 +206,9 @@ impl Place {
                 ));
             }
         };
-        if role == Role::Destination && matches!(kind, Kinds::Tree(_)) && access.sse.is_some() {
-            let why = "--sse and --sse-kms-key need a bucket as DST";
+        let has_settings = access.sse.is_some() || access.storage_class.is_some();
+        if role == Role::Destination && matches!(kind, Kinds::Tree(_)) && has_settings {
+            let why = "--sse, --sse-kms-key and --storage-class need a bucket as DST";
             return Err(Error::usage(why).hint("`heliofs config` sets them for a volume"));
         }
         Ok(Self {
