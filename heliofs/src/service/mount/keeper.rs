@@ -38,6 +38,9 @@ const CRASHES_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long programs wait after a crash for a worker that cannot start, for example without a leader.
 const RECOVER_WITHIN: Duration = Duration::from_secs(120);
+
+/// A mount that is told to stop still recovers, because only a worker can flush the closed data.
+const RECOVER_FOR_STOP_WITHIN: Duration = Duration::from_secs(15);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a paused mount waits for its successor to resume the session.
@@ -82,6 +85,7 @@ struct Keeper {
     stopping: Option<&'static str>,
     /// A worker has served, so programs may rely on the mount.
     has_run: bool,
+    is_recovering: bool,
     crashes: VecDeque<Instant>,
     /// A worker that is prepared to take over, and what it runs.
     successor: Option<(Child, Release)>,
@@ -106,6 +110,7 @@ pub(crate) fn run(program: PathBuf, label: OsString) -> Outcome {
             stop: Stop::catch()?,
             stopping: None,
             has_run: false,
+            is_recovering: false,
             crashes: VecDeque::new(),
             successor: None,
             predecessor: None,
@@ -276,19 +281,32 @@ impl Keeper {
         worker: &mut Child,
         within: Duration,
     ) -> Result<(Message, Descriptors), Unstarted> {
-        let failure = tokio::select! {
-            event = worker.next() => match event {
-                Event::Said(Message::Failed(json), _) => super::upgrade::failure_of(&json),
-                Event::Said(message, descriptors) => return Ok((message, descriptors)),
-                Event::Ended(end) if end.orderly().is_none() => return Err(Unstarted::Crashed(end)),
-                Event::Ended(end) => Failure::new(format!("the new program has ended at once ({end})"))
-                    .hint("it must be a release of heliofs that has the command `upgrade`"),
-            },
-            signal = self.stop.wait() => {
-                self.stopping = Some(signal);
-                Failure::new(format!("the mount is stopping because of {signal}"))
-            }
-            () = sleep(within) => Failure::new(format!("the new worker was not ready within {within:.0?}")),
+        let began = Instant::now();
+        let failure = loop {
+            let within = if self.stopping.is_some() {
+                within.min(RECOVER_FOR_STOP_WITHIN)
+            } else {
+                within
+            };
+            break tokio::select! {
+                event = worker.next() => match event {
+                    Event::Said(Message::Failed(json), _) => super::upgrade::failure_of(&json),
+                    Event::Said(message, descriptors) => return Ok((message, descriptors)),
+                    Event::Ended(end) if end.orderly().is_none() => return Err(Unstarted::Crashed(end)),
+                    Event::Ended(end) => Failure::new(format!("the new program has ended at once ({end})"))
+                        .hint("it must be a release of heliofs that has the command `upgrade`"),
+                },
+                signal = self.stop.wait() => {
+                    self.stopping = Some(signal);
+                    if self.is_recovering {
+                        continue;
+                    }
+                    Failure::new(format!("the mount is stopping because of {signal}"))
+                }
+                () = sleep(within.saturating_sub(began.elapsed())) => {
+                    Failure::new(format!("the new worker was not ready within {within:.0?}"))
+                }
+            };
         };
         worker.kill().await;
         Err(Unstarted::Failed(failure))
@@ -323,9 +341,12 @@ impl Keeper {
             predecessor.kill().await;
         }
         self.count_crash(end)?;
-        let deadline = Instant::now() + RECOVER_WITHIN;
+        self.is_recovering = true;
+        let began = Instant::now();
+        let deadline = began + RECOVER_WITHIN;
         loop {
-            if self.stopping.is_some() || !self.is_connected() {
+            let is_late = self.stopping.is_some() && began.elapsed() >= RECOVER_FOR_STOP_WITHIN;
+            if is_late || !self.is_connected() {
                 let why = format!(
                     "the mount's worker has crashed ({end}), and the mount was stopped before it had recovered"
                 );
@@ -335,7 +356,10 @@ impl Keeper {
                 .restart(deadline.saturating_duration_since(Instant::now()))
                 .await
             {
-                Ok(worker) => return Ok(worker),
+                Ok(worker) => {
+                    self.is_recovering = false;
+                    return Ok(worker);
+                }
                 Err(Unstarted::Crashed(end)) => {
                     self.count_crash(end)?;
                     Unstarted::Crashed(end).into()

@@ -192,6 +192,19 @@ fn assert_closed_files_survive(cluster: &Cluster, mount: Mount, other: &Mount) {
     mount.unmount();
 }
 
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_that_is_stopped_during_its_recovery_still_flushes_closed_files() {
+    let cluster = cluster();
+    let mut mount = Mount::wrapped(&["env"], &cluster, VOLUME, &UNFLUSHED);
+    fs::write(mount.join("closed"), noise(20_000, 1)).unwrap();
+    kill(mount.worker(), Signal::SIGKILL).unwrap();
+    kill(mount.process.pid(), Signal::SIGTERM).unwrap();
+    let status = mount.process.wait(6 * SOON);
+    assert!(status.success(), "{}", mount.process.log());
+    assert!(fs::read(cluster.mount(VOLUME).join("closed")).unwrap() == noise(20_000, 1));
+}
+
 /// `HELIOFS_KEEPER` may name the program of an earlier release, from which the mount is upgraded.
 #[test]
 #[ignore = "needs root and FUSE"]
