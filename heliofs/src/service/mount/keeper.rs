@@ -40,7 +40,7 @@ const CRASHES_WITHIN: Duration = Duration::from_secs(60);
 const RECOVER_WITHIN: Duration = Duration::from_secs(120);
 
 /// A mount that is told to stop still recovers, because only a worker can flush the closed data.
-const RECOVER_FOR_STOP_WITHIN: Duration = Duration::from_secs(15);
+const RECOVER_FOR_STOP_WITHIN: Duration = Duration::from_secs(20);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a paused mount waits for its successor to resume the session.
@@ -86,6 +86,8 @@ struct Keeper {
     /// A worker has served, so programs may rely on the mount.
     has_run: bool,
     is_recovering: bool,
+    /// After this time, a mount that is stopping starts no further worker.
+    stop_by: Option<Instant>,
     crashes: VecDeque<Instant>,
     /// A worker that is prepared to take over, and what it runs.
     successor: Option<(Child, Release)>,
@@ -111,6 +113,7 @@ pub(crate) fn run(program: PathBuf, label: OsString) -> Outcome {
             stopping: None,
             has_run: false,
             is_recovering: false,
+            stop_by: None,
             crashes: VecDeque::new(),
             successor: None,
             predecessor: None,
@@ -129,7 +132,7 @@ impl Keeper {
             let event = tokio::select! {
                 event = worker.next() => Some(event),
                 signal = self.stop.wait() => {
-                    self.stopping = Some(signal);
+                    self.begin_stopping(signal);
                     None
                 }
             };
@@ -160,6 +163,12 @@ impl Keeper {
                 worker.signal(Signal::SIGTERM);
             }
         }
+    }
+
+    fn begin_stopping(&mut self, signal: &'static str) {
+        self.stopping = Some(signal);
+        self.stop_by
+            .get_or_insert(Instant::now() + RECOVER_FOR_STOP_WITHIN);
     }
 
     /// The first worker has mounted the volume.
@@ -283,11 +292,9 @@ impl Keeper {
     ) -> Result<(Message, Descriptors), Unstarted> {
         let began = Instant::now();
         let failure = loop {
-            let within = if self.stopping.is_some() {
-                within.min(RECOVER_FOR_STOP_WITHIN)
-            } else {
-                within
-            };
+            let within = self
+                .stop_by
+                .map_or(within, |by| within.min(by.saturating_duration_since(began)));
             break tokio::select! {
                 event = worker.next() => match event {
                     Event::Said(Message::Failed(json), _) => super::upgrade::failure_of(&json),
@@ -297,7 +304,7 @@ impl Keeper {
                         .hint("it must be a release of heliofs that has the command `upgrade`"),
                 },
                 signal = self.stop.wait() => {
-                    self.stopping = Some(signal);
+                    self.begin_stopping(signal);
                     if self.is_recovering {
                         continue;
                     }
@@ -342,10 +349,9 @@ impl Keeper {
         }
         self.count_crash(end)?;
         self.is_recovering = true;
-        let began = Instant::now();
-        let deadline = began + RECOVER_WITHIN;
+        let deadline = Instant::now() + RECOVER_WITHIN;
         loop {
-            let is_late = self.stopping.is_some() && began.elapsed() >= RECOVER_FOR_STOP_WITHIN;
+            let is_late = self.stop_by.is_some_and(|by| Instant::now() >= by);
             if is_late || !self.is_connected() {
                 let why = format!(
                     "the mount's worker has crashed ({end}), and the mount was stopped before it had recovered"
