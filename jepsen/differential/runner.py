@@ -147,19 +147,20 @@ class Runner:
             history += events
             tally.rounds += 1
             tally.calls += sum(it.call.name != "idle" for it in events)
+            differs = any(it.got != it.expected for it in events)
+            if differs and not syncs and recovered_late(began, self._faults, revocations()):
+                tally.late_recoveries += 1
+                # A rejected name would fail the removals of later episodes.
+                for mount in self._cluster.mounts.values():
+                    mount.clear_losses(f"work/{name}")
+                return
             if wrong := violation(events, self._faults):
-                if not syncs and recovered_late(began, self._faults, revocations()):
-                    tally.late_recoveries += 1
-                    # A rejected name would fail the removals of later episodes.
-                    for mount in self._cluster.mounts.values():
-                        mount.clear_losses(f"work/{name}")
-                    return
                 tally.failures += 1
                 self._report(name, wrong, history)
                 if not settings.keep_going:
                     self._over.set()
                 return
-            if any(it.got != it.expected for it in events):
+            if differs:
                 tally.crash_errors += 1
                 return
 

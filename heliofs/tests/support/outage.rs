@@ -15,17 +15,21 @@ impl Outage {
             place: place.to_owned(),
             aside: place.with_extension("aside"),
         };
-        fs::rename(&outage.place, &outage.aside).unwrap();
         // Nothing can be made below a file.
-        fs::write(&outage.place, "").unwrap();
+        fs::write(&outage.aside, "").unwrap();
+        outage.exchange();
         outage
     }
 
     pub fn end(self) {
+        self.exchange();
+        fs::remove_file(&self.aside).unwrap();
+    }
+
+    /// In one step, or an upload could create the directory in between.
+    fn exchange(&self) {
         use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-        // In one step, or a retried upload could create the directory in between.
         let exchange = RenameFlags::RENAME_EXCHANGE;
         renameat2(AT_FDCWD, &self.aside, AT_FDCWD, &self.place, exchange).unwrap();
-        fs::remove_file(&self.aside).unwrap();
     }
 }
