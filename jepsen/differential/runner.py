@@ -151,7 +151,8 @@ class Runner:
             if differs and not syncs and recovered_late(began, self._faults, revocations()):
                 tally.late_recoveries += 1
                 # A rejected name would fail the removals of later episodes.
-                for mount in self._cluster.mounts.values():
+                has_directory = history[0].got == history[0].expected
+                for mount in self._cluster.mounts.values() if has_directory else ():
                     mount.clear_losses(f"work/{name}")
                 return
             if wrong := violation(events, self._faults):
