@@ -99,19 +99,35 @@ fn what_was_answered_takes_effect_once_although_its_session_has_ended() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "3s"]);
     cluster.format_file("ended", &["--trash-days", "0"]);
     let (a, b) = (cluster.mount("ended"), cluster.mount("ended"));
-    let top = a.join("d");
-    fs::create_dir_all(top.join("first")).unwrap();
-    sync_directory(&top);
     let node = cluster.nodes[0].process.as_ref().unwrap();
-    node.freeze();
-    for number in 0..MADE {
-        fs::create_dir(top.join(number.to_string())).unwrap();
-    }
+    let mut attempt = 0;
+    // A mount defers only for a second after the last response, which a stall may use up.
+    let name = wait_for("deferred operations", Duration::from_secs(180), || {
+        attempt += 1;
+        let name = format!("d{attempt}");
+        let top = a.join(&name);
+        fs::create_dir_all(top.join("first")).unwrap();
+        sync_directory(&top);
+        node.freeze();
+        let (done, finished) = std::sync::mpsc::channel();
+        let program = std::thread::spawn(move || {
+            for number in 0..MADE {
+                fs::create_dir(top.join(number.to_string())).unwrap();
+            }
+            done.send(()).unwrap();
+        });
+        if finished.recv_timeout(Duration::from_secs(1)).is_ok() {
+            return Some(name);
+        }
+        node.signal(Signal::SIGCONT);
+        program.join().unwrap();
+        None
+    });
     a.process.freeze();
     node.signal(Signal::SIGCONT);
     // Waits until the silent mount's session is over.
-    assert!(names(&b.join("d")).len() < MADE);
+    assert!(names(&b.join(&name)).len() < MADE);
     a.process.signal(Signal::SIGCONT);
-    sync_directory(&top);
-    assert_eq!(names(&b.join("d")).len(), 1 + MADE);
+    sync_directory(&a.join(&name));
+    assert_eq!(names(&b.join(&name)).len(), 1 + MADE);
 }
