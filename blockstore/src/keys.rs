@@ -236,7 +236,7 @@ impl VolumeKey {
         }
         if known {
             return Err(StoreError::Denied {
-                operation: "open the volume's key",
+                operation: "access to the volume's key",
                 key: format!("{:08x}", encryption.key_id),
                 detail: "the passphrase is wrong".to_owned(),
             });
@@ -246,7 +246,7 @@ impl VolumeKey {
 
     fn open_by_rsa(encryption: &v1::Encryption, rsa: &RsaKey) -> Result<Self, StoreError> {
         let denied = |detail: String| StoreError::Denied {
-            operation: "open the volume's key",
+            operation: "access to the volume's key",
             key: format!("{:08x}", encryption.key_id),
             detail,
         };
@@ -285,7 +285,7 @@ impl VolumeKey {
 
     fn open_by_age(encryption: &v1::Encryption, age: &AgeKey) -> Result<Self, StoreError> {
         let denied = |detail: String| StoreError::Denied {
-            operation: "open the volume's key",
+            operation: "access to the volume's key",
             key: format!("{:08x}", encryption.key_id),
             detail,
         };
