@@ -12,7 +12,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use self::arena::{Arena, Extent, Facts, PAGE, Status};
+use super::pieces::Pieces;
 use super::runs::reaching;
+
+/// The most that one close copies. That locks the file for tens of milliseconds, and a writer who
+/// is further ahead of the bucket gains little from an early close.
+const KEPT_AT_ONCE_MAX: usize = 64 << 20;
 
 /// See the module. The copy is erased when this is dropped.
 #[derive(Debug)]
@@ -49,7 +54,7 @@ impl Kept {
     }
 
     /// The ranges in which the file may have bytes that are yet to be kept.
-    pub(super) fn gaps(&self) -> Vec<Range<u64>> {
+    fn gaps(&self) -> Vec<Range<u64>> {
         let written = self.written.clone().unwrap_or_default();
         let (mut gaps, mut from) = (Vec::new(), written.start);
         for (&start, extent) in reaching(&self.extents, written.clone()) {
@@ -59,6 +64,20 @@ impl Kept {
         gaps.push(from..written.end);
         gaps.retain(|gap| !gap.is_empty());
         gaps
+    }
+
+    fn fill_gaps(&mut self, pieces: &Pieces, facts: Facts) -> io::Result<()> {
+        let gaps = self.gaps().into_iter();
+        let missing: Vec<_> = gaps.flat_map(|gap| pieces.unstaged(gap)).collect();
+        if missing.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > KEPT_AT_ONCE_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        for (offset, bytes) in missing {
+            self.add(offset, bytes)?;
+        }
+        self.update(|it| *it = facts);
+        self.complete();
+        Ok(())
     }
 
     /// Adds bytes of which none is kept yet. After an error, some of them may be.
@@ -92,7 +111,7 @@ impl Kept {
     }
 
     /// Follows a write, which needs no free space. After an error, the copy must be dropped.
-    pub(super) fn overwrite(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn overwrite(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         if let Some(written) = &mut self.written {
             *written = written.start.min(offset)..written.end.max(end);
@@ -111,7 +130,7 @@ impl Kept {
     }
 
     /// Erases the extents whose range is not needed.
-    pub(super) fn retain(&mut self, is_needed: impl Fn(Range<u64>) -> bool) {
+    fn retain(&mut self, is_needed: impl Fn(Range<u64>) -> bool) {
         let is_unneeded = |&start: &u64, it: &mut Extent| !is_needed(start..start + it.length);
         for (_, extent) in self.extents.extract_if(.., is_unneeded) {
             self.arena.remove(extent);
@@ -124,6 +143,39 @@ impl Drop for Kept {
         self.arena.set_status(self.slot, Status::Free);
         self.retain(|_| false);
         self.arena.free_slot(self.slot);
+    }
+}
+
+impl Pieces {
+    /// Copies the bytes that are neither kept nor staged into `arena`. No record may be half staged.
+    ///
+    /// Errors: they are too many or do not fit. What earlier calls have kept stays.
+    pub(crate) fn keep(&mut self, arena: &Arc<Arena>, facts: Facts) -> io::Result<()> {
+        let mut kept = match self.kept.take() {
+            Some(kept) => kept,
+            None => Kept::new(arena, facts)?,
+        };
+        let filled = kept.fill_gaps(self, facts);
+        self.kept = Some(kept);
+        filled
+    }
+
+    /// Makes the copy follow a write.
+    pub(super) fn overwrite_kept(&mut self, offset: u64, data: &[u8]) {
+        if let Some(kept) = &mut self.kept
+            && let Err(error) = kept.overwrite(offset, data)
+        {
+            tracing::warn!(%error, "a file's closed data would no longer survive a crash of the worker");
+            self.kept = None;
+        }
+    }
+
+    /// Frees the copies of committed bytes, since a file that is written steadily is never clean.
+    pub(crate) fn forget_committed(&mut self) {
+        if let Some(mut kept) = self.kept.take() {
+            kept.retain(|range| self.overlaps(range));
+            self.kept = Some(kept);
+        }
     }
 }
 

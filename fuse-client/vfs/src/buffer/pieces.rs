@@ -7,7 +7,6 @@
 //! another segment id.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -16,17 +15,12 @@ use bytes::Bytes;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 
 use super::kept::Kept;
-use super::kept::arena::{Arena, Facts};
 use super::runs::reaching;
 use super::tail::{Shift, Tail};
 use crate::staging::{RecordFile, StagedRecord};
 
 /// What the kernel reads at least, and from multiples of it.
 pub const FILE_PAGE_BYTES: u64 = 4096;
-
-/// The most that one close copies. That locks the file for tens of milliseconds, and a writer who
-/// is further ahead of the bucket gains little from an early close.
-const KEPT_AT_ONCE_MAX: usize = 64 << 20;
 
 /// Which upload a frozen piece is part of, and where it lies in it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -388,12 +382,7 @@ impl Pieces {
             return 0;
         }
         self.tail.pin();
-        if let Some(kept) = &mut self.kept
-            && let Err(error) = kept.overwrite(offset, data)
-        {
-            tracing::warn!(%error, "a file's closed data would no longer survive a crash of the worker");
-            self.kept = None;
-        }
+        self.overwrite_kept(offset, data);
         let end = offset + data.len() as u64;
         // In place, the most frequent overwrite: the same block again, or a part of an open run.
         if let Some((start, Content::Open(bytes))) = self.map.range_mut(..=offset).next_back() {
@@ -590,42 +579,19 @@ impl Pieces {
         before - self.memory
     }
 
-    /// Copies the bytes that are neither kept nor staged into `arena`. No record may be half staged.
-    ///
-    /// Errors: they are too many or do not fit. What earlier calls have kept stays.
-    pub(crate) fn keep(&mut self, arena: &Arc<Arena>, facts: Facts) -> io::Result<()> {
-        let kept = match &mut self.kept {
-            Some(kept) => kept,
-            none => none.insert(Kept::new(arena, facts)?),
-        };
-        let mut missing = Vec::new();
-        for gap in kept.gaps() {
-            for (&start, content) in reaching(&self.map, gap.clone()) {
-                let (from, to) = (gap.start.max(start), gap.end.min(start + content.len()));
-                if let Some(bytes) = content.unsafe_bytes().filter(|_| from < to) {
-                    missing.push((from, &bytes[(from - start) as usize..(to - start) as usize]));
-                }
-            }
-        }
-        if missing.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > KEPT_AT_ONCE_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        for (offset, bytes) in missing {
-            kept.add(offset, bytes)?;
-        }
-        kept.update(|it| *it = facts);
-        kept.complete();
-        Ok(())
+    /// The bytes in `range` that are not staged, with their offsets.
+    pub(super) fn unstaged(&self, range: Range<u64>) -> impl Iterator<Item = (u64, &[u8])> {
+        reaching(&self.map, range.clone()).filter_map(move |(&start, content)| {
+            let (from, to) = (range.start.max(start), range.end.min(start + content.len()));
+            let bytes = content.unsafe_bytes().filter(|_| from < to)?;
+            Some((from, &bytes[(from - start) as usize..(to - start) as usize]))
+        })
     }
 
-    /// Frees the copies of committed bytes, since a file that is written steadily is never clean.
-    pub(crate) fn forget_committed(&mut self) {
-        if let Some(kept) = &mut self.kept {
-            kept.retain(|range| {
-                let last = self.map.range(..range.end).next_back();
-                last.is_some_and(|(start, content)| start + content.len() > range.start)
-            });
-        }
+    /// Whether any byte of `range` is buffered.
+    pub(super) fn overlaps(&self, range: Range<u64>) -> bool {
+        let last = self.map.range(..range.end).next_back();
+        last.is_some_and(|(start, content)| start + content.len() > range.start)
     }
 
     /// Something would not survive a crash.
