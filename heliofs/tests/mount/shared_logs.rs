@@ -118,3 +118,32 @@ fn synced_appends_of_two_hosts_are_each_stored_once_and_in_order() {
     assert_eq!(next, [RECORDS; 2]);
     assert_content(&mounts, "log", &stored);
 }
+
+/// Each host commits fewer than 100 times, so neither can make a flush of the other fail.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn appends_do_not_replace_those_of_a_host_that_mostly_overwrites() {
+    let (_cluster, mounts) = two_hosts();
+    let [here, there] = open_log(&mounts, "log", b"0");
+    let header = File::options()
+        .write(true)
+        .open(mounts[1].join("log"))
+        .unwrap();
+    let append = |mut file: &File, byte: u8| {
+        file.write_all(&[byte]).unwrap();
+        file.sync_data().unwrap();
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..90).for_each(|_| append(&here, b'a')));
+        for _ in 0..10 {
+            for version in b'1'..=b'8' {
+                header.write_all_at(&[version], 0).unwrap();
+                header.sync_data().unwrap();
+            }
+            append(&there, b'b');
+        }
+    });
+    let mut stored = fs::read(mounts[0].join("log")).unwrap();
+    stored[1..].sort_unstable();
+    assert_eq!(stored, [&b"8"[..], &[b'a'; 90], &[b'b'; 10]].concat());
+}

@@ -24,10 +24,6 @@ const CONTEST_MAX: Duration = Duration::from_secs(10);
 /// It also gets so many attempts, because a slow cluster or an election alone must not fail it.
 const REJECTIONS_MIN: u32 = 100;
 
-/// After so many versions in a row with the same size, the commit drops its condition. The other
-/// clients only overwrite, perhaps under range locks, and must not starve a correct program.
-const OVERWRITES_MAX: u32 = 8;
-
 impl InodeState {
     /// Buffers an append at the offset from [`append_offset`].
     pub(crate) fn append(&mut self, cx: &Context, ino: u64, offset: u64, data: &[u8]) -> usize {
@@ -101,7 +97,6 @@ pub(super) struct Attempts {
     end: Option<End>,
     first_rejected: Option<Instant>,
     rejections: u32,
-    overwrites: u32,
 }
 
 impl Attempts {
@@ -118,10 +113,8 @@ impl Attempts {
             return None;
         }
         let shift = state.move_to_end(cx, ino);
-        if shift.is_some() {
-            self.overwrites = 0;
-        }
-        self.end = (self.overwrites < OVERWRITES_MAX).then_some(state.pieces.tail.end);
+        // Even a client that has only overwritten so far may append next, so this is never waived.
+        self.end = Some(state.pieces.tail.end);
         shift
     }
 
@@ -142,14 +135,14 @@ impl Attempts {
             .elapsed();
         self.rejections += 1;
         if waited > CONTEST_MAX && self.rejections >= REJECTIONS_MIN {
-            let detail = "other clients keep appending to the file first; use a lock".to_owned();
+            let detail =
+                "other clients keep changing the file first; lock the whole file".to_owned();
             return Err(ClientError::Unavailable { waited, detail });
         }
         // Plain attributes may include another client's uncommitted size.
         let (page, at) = cx.session().get_extents(Ino(inode.ino), 0, 1, 1).await?;
         let lacking = || ClientError::Invalid("a page of extents lacks the attributes".to_owned());
         let attr = page.attr.ok_or_else(lacking)?;
-        self.overwrites += u32::from(self.condition() != Some(attr.data_seq));
         let mut state = inode.lock();
         state.saw(&attr, at, false);
         state.pieces.tail.end = End::of(&attr);
