@@ -1,10 +1,34 @@
 //! Raises the kernel's size of a file with a store notification, which clears nothing in its pages.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::{LOCKED_WAIT, Offer, Refresher};
+use super::{Offer, Purpose, Refresher};
 use crate::coherence::view::{Pages, Version};
 use crate::errno::FsResult;
+
+/// The pause before each look at the kernel's size. Most notifications return before the first.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Waits until a store notification has taken effect. The kernel sets the size first and then waits
+/// for the last page, whose read may be waiting for the caller, so a `look` can prove it earlier.
+async fn until_raised<F>(size: u64, notification: impl Future, look: impl Fn() -> F)
+where
+    F: Future<Output = Option<u64>>,
+{
+    let seen = async move {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if look().await >= Some(size) {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        _ = notification => {}
+        () = seen => {}
+    }
+}
 
 impl Refresher {
     /// Shows growth without the inode lock. The view does not rely on its success.
@@ -50,12 +74,13 @@ impl Refresher {
             }
             drop(resizing);
         });
-        // The kernel sets the size first, and then waits for the last page.
-        tokio::select! {
-            _ = raised => {}
-            () = turns.read_waits.notified() => {}
-            () = tokio::time::sleep(LOCKED_WAIT) => {}
-        }
+        until_raised(size, raised, move || self.kernel_size(ino)).await;
+    }
+
+    /// `None` if the probe fails, which proves nothing.
+    async fn kernel_size(self: &Arc<Self>, ino: u64) -> Option<u64> {
+        let (seen, _) = self.probe(ino, Purpose::Look, None).await.ok()?;
+        seen.map(|it| it.stx_size)
     }
 
     /// A local truncation may have come before the notification.
@@ -68,5 +93,25 @@ impl Refresher {
         if is_overtaken {
             self.cx.coherence.followed.add(ino);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_end_of_the_notification_or_the_kernels_size_ends_the_wait() {
+        let long = Duration::from_secs(60);
+        for (seen, ends) in [(None, false), (Some(9), false), (Some(10), true)] {
+            let stalled = until_raised(10, pending::<()>(), || ready(seen));
+            assert_eq!(timeout(long, stalled).await.is_ok(), ends, "{seen:?}");
+        }
+        let returned = until_raised(10, ready(()), pending);
+        assert!(timeout(long, returned).await.is_ok());
     }
 }
