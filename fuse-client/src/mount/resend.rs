@@ -16,7 +16,7 @@ use heliofs_vfs::handoff::Slots;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 
-use super::channel::Diversion;
+use super::channel::{Diversion, is_connected};
 use crate::descriptors;
 use crate::fuse::unanswered::{Unanswered, encode};
 
@@ -35,7 +35,7 @@ const LAST_ID: u64 = u64::MAX - 1;
 /// Writes a reply. Returns whether the kernel was waiting for it.
 fn write_reply(reader: BorrowedFd<'_>, reply: &[u8]) -> Result<bool, Errno> {
     match nix::unistd::write(reader, reply) {
-        Err(Errno::ENOENT) => Ok(false),
+        Err(errno) if errno == Errno::ENOENT || !is_connected(reader) => Ok(false),
         written => written.map(|_| true),
     }
 }

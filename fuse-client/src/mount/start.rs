@@ -18,7 +18,7 @@ use heliofs_vfs::write::staging::Staging;
 use meta_client::{ClientError, Session};
 use tokio::sync::{oneshot, watch};
 
-use super::channel::Channel;
+use super::channel::{Channel, is_connected};
 use super::connection::Connection;
 use super::ending::{self, Orders};
 use super::guard::Guard;
@@ -215,6 +215,9 @@ impl Connected {
             })?;
         let (sender, ended) = watch::channel(None);
         let (orders, shutdown) = (Orders::default(), Shutdown::new(fs.clone()));
+        if self.is_inherited && !is_connected(channel.device.as_fd()) {
+            shutdown.inherit();
+        }
         let end = ending::finish(
             shutdown.clone(),
             disconnected,

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::fs::Fs;
+use crate::ledger::Flag;
 use crate::unstored::describe;
 
 pub use crate::unstored::{Unstored, listed};
@@ -31,6 +32,16 @@ impl Shutdown {
             fs,
             lost: Arc::default(),
         }
+    }
+
+    /// Continues the shutdown of a crashed worker. Nobody knows which files that one was waiting
+    /// for, so [`Shutdown::finish`] names all whose data has been rejected.
+    #[doc(hidden)]
+    pub fn inherit(&self) {
+        // In this order, because a dirty file may be rejected at any time.
+        self.watch();
+        let listed = self.fs.coherence().ledger.with(Flag::List);
+        self.lost.lock().extend(listed);
     }
 
     /// Makes every later change fail with EROFS, so that nothing is acknowledged after the last flush.

@@ -98,9 +98,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     }
     if options.force {
         for note in &notes {
-            if !give_up(note) && !ends_within(note, GIVE_UP_WITHIN) {
-                end(note)?;
-            }
+            give_up(note)?;
         }
     }
     // A lazy one may go on for as long as a file is open.
@@ -165,19 +163,35 @@ fn store(note: &MountNote, options: &Options, json: bool) -> Outcome<bool> {
     }
 }
 
-/// Tells a mount that the kernel has let go to end although not everything may be stored. False: it does not answer, and may hang.
-fn give_up(note: &MountNote) -> bool {
+/// Tells a mount that the kernel has let go to end although not everything may be stored. One that
+/// cannot be told is killed.
+fn give_up(note: &MountNote) -> Outcome {
     let question = Question::GiveUp {
         within_ms: GIVE_UP_WITHIN.as_millis() as u64,
     };
-    match control::ask(note, question) {
-        Ok(_) => true,
-        Err(error) => {
-            tracing::debug!(pid = note.pid, %error, "cannot notify the mount of the forced unmount");
-            // One that takes no questions is of an earlier build, or ends already.
-            control::takes_none(&error)
+    let deadline = Instant::now() + GIVE_UP_WITHIN;
+    while let Err(error) = control::ask(note, question.clone()) {
+        tracing::debug!(pid = note.pid, %error, "cannot notify the mount of the forced unmount");
+        if !control::takes_none(&error) {
+            if !ends_within(note, GIVE_UP_WITHIN) {
+                end(note)?;
+            }
+            break;
+        }
+        // A crashed worker leaves its socket behind, and the next one replaces it. Any other mount
+        // that takes no questions is of an earlier build, or ends already.
+        let is_recovering = note.worker_pid.is_some() && note.socket().exists();
+        if !is_recovering || ends_within(note, POLL) {
+            break;
+        }
+        if Instant::now() >= deadline {
+            end(note)?;
+            let failure = Failure::new("the mount had not recovered from a crash of its worker");
+            note.leave_end(&failure.hint("data that was not synced may be lost"));
+            break;
         }
     }
+    Ok(())
 }
 
 fn ends_within(note: &MountNote, within: Duration) -> bool {

@@ -130,11 +130,12 @@ impl MountNote {
     }
 
     /// Removes the notes of killed mounts whose device number this mount has been given. That
-    /// proves their end in any namespace.
+    /// proves their end in any namespace. In this one, a keeper that still runs is recovering.
     fn remove_superseded(&self) -> Outcome {
         for other in read_all()? {
             if other.device.is_some()
                 && other.device == self.device
+                && !(other.worker_pid.is_some() && other.is_in_this_namespace() && other.alive())
                 && !process::listens(&other.socket())
             {
                 other.remove();

@@ -8,6 +8,7 @@ mod random_crashes;
 mod session;
 mod soak;
 mod survival;
+mod unmounted;
 mod without_resend;
 
 use crate::support;

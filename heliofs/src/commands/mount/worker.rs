@@ -3,13 +3,13 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use clap::Parser;
 use fuse_client::Mounted;
-use fuse_client::mount::channel::Channel;
+use fuse_client::mount::channel::{Channel, is_connected};
 use fuse_client::mount::handoff::{KERNEL_CACHES_FOR, Snapshot};
 use fuse_client::mount::start::{Connected, Inherited};
 use heliofs_sdk::internal::{Attached, Worker};
@@ -43,6 +43,9 @@ use crate::target::mounts::MountNote;
 
 /// The exit status of a panic, which the keeper treats as a crash.
 const CRASHED: i32 = 101;
+
+/// No file system has this device number.
+const NO_DEVICE: &str = "0:0";
 
 /// The shared memory that must exist before the file system starts.
 struct Records {
@@ -130,6 +133,14 @@ fn crash_on_panic() {
 
 fn path(bytes: &[u8]) -> PathBuf {
     OsString::from_vec(bytes.to_vec()).into()
+}
+
+/// After an unmount, another mount may get the same place and device number. Neither this worker
+/// nor a command may take one for the other.
+fn disown_if_unmounted(identity: &mut Identity, device: &OwnedFd) {
+    if !is_connected(device.as_fd()) {
+        NO_DEVICE.clone_into(&mut identity.device);
+    }
 }
 
 impl Starting {
@@ -306,11 +317,13 @@ impl Starting {
             }
             false => resume(&attached.session, &saved).await?,
         };
+        let device = descriptors
+            .remove(DEVICE)
+            .ok_or_else(|| Failure::new("the mount's keeper has no FUSE device"))?;
+        disown_if_unmounted(&mut identity, &device);
         let inherited = Inherited {
             channel: Channel {
-                device: descriptors
-                    .remove(DEVICE)
-                    .ok_or_else(|| Failure::new("the mount's keeper has no FUSE device"))?,
+                device,
                 reader: descriptors.remove(READER),
                 init: identity.init.clone(),
                 init_reply: identity.init_reply.clone(),
@@ -341,6 +354,7 @@ impl Starting {
             std::process::exit(CRASHED);
         }
         attached.session.confirm_takeover();
+        disown_if_unmounted(&mut identity, &connected.channel.device);
         if self.start.is_after_crash {
             tracing::warn!(
                 broken_handles = snapshot.broken_count(),

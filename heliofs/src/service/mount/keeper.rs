@@ -340,7 +340,7 @@ impl Keeper {
         Ok(worker)
     }
 
-    /// Replaces a worker that has crashed.
+    /// Replaces a worker that has crashed. After an unmount, the new one only flushes and exits.
     async fn recover(&mut self, crashed: Child, end: End) -> Outcome<Child> {
         tracing::error!(pid = crashed.pid, %end, "the mount's worker has crashed");
         self.dismiss_successor().await;
@@ -351,8 +351,11 @@ impl Keeper {
         self.is_recovering = true;
         let deadline = Instant::now() + RECOVER_WITHIN;
         loop {
-            let is_late = self.stop_by.is_some_and(|by| Instant::now() >= by);
-            if is_late || !self.is_connected() {
+            if !self.is_connected() {
+                // As for `Message::Unmounted`, which no worker may have sent.
+                self.guard = None;
+            }
+            if self.stop_by.is_some_and(|by| Instant::now() >= by) {
                 let why = format!(
                     "the mount's worker has crashed ({end}), and the mount was stopped before it had recovered"
                 );
