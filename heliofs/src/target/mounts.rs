@@ -130,12 +130,19 @@ impl MountNote {
     }
 
     /// Removes the notes of killed mounts whose device number this mount has been given. That
-    /// proves their end in any namespace. In this one, a keeper that still runs is recovering.
+    /// proves their end in any namespace.
     fn remove_superseded(&self) -> Outcome {
         for other in read_all()? {
+            // A keeper has no socket between two workers. A note for this very place must still go:
+            // if its process id was reused, `umount` would wait for an unrelated process.
+            let may_be_recovering = || {
+                other.mount_point != self.mount_point
+                    && other.is_in_this_namespace()
+                    && other.alive()
+            };
             if other.device.is_some()
                 && other.device == self.device
-                && !(other.worker_pid.is_some() && other.is_in_this_namespace() && other.alive())
+                && !may_be_recovering()
                 && !process::listens(&other.socket())
             {
                 other.remove();
