@@ -6,6 +6,7 @@
 //! both cases, but only afterwards is it known which inodes a rename or a removal touches.
 
 mod barrier;
+mod removals;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroUsize;
@@ -15,6 +16,7 @@ use lru::LruCache;
 
 pub(crate) use self::barrier::Barrier;
 use self::barrier::{Span, Unanswered};
+use self::removals::Removals;
 use crate::interest::StreamId;
 
 /// After a change has recalled its leases, an inode gets new ones only when it has been unchanged
@@ -51,6 +53,7 @@ pub(crate) struct ReadLeases {
     inodes: HashMap<u64, Barrier>,
     /// What the reply to a command waits for, by its position.
     commands: HashMap<u64, Barrier>,
+    pub(crate) removals: Removals,
 }
 
 impl ReadLeases {
@@ -67,6 +70,7 @@ impl ReadLeases {
             contended: HashMap::new(),
             inodes: HashMap::new(),
             commands: HashMap::new(),
+            removals: Removals::default(),
         }
     }
 
@@ -102,6 +106,13 @@ impl ReadLeases {
         }
     }
 
+    /// The streams of sessions other than `session` that have the lease of `ino`.
+    pub(crate) fn other_readers(&self, ino: u64, session: u64) -> Vec<StreamId> {
+        let readers = self.granted.peek(&ino).into_iter().flatten();
+        let others = readers.filter(|it| it.session != session && it.is_among(&self.readers));
+        others.map(|it| it.stream).collect()
+    }
+
     /// Recalls the leases of `ino` because of session `by`. `send` tells a reader and returns when
     /// its lease expires. Returns whether there were any.
     pub(crate) fn recall(
@@ -110,6 +121,7 @@ impl ReadLeases {
         by: u64,
         mut send: impl FnMut(Reader, u64) -> Instant,
     ) -> bool {
+        self.removals.recalled(ino);
         let mut readers = self.granted.pop(&ino).unwrap_or_default();
         readers.retain(|it| it.is_among(&self.readers));
         for &reader in &readers {
@@ -261,6 +273,7 @@ impl ReadLeases {
     pub(crate) fn prune(&mut self, now: Instant) {
         self.inodes.retain(|_, barrier| barrier.is_pending(now));
         self.commands.retain(|_, barrier| barrier.is_pending(now));
+        self.removals.prune(now);
         self.contended.retain(|_, until| now < *until);
     }
 }

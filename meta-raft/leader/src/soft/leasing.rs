@@ -72,6 +72,9 @@ impl Soft {
                 self.recall_read_leases(displaced, now);
             }
             self.read_leases.grant(reader, ino);
+            if let Some(file) = file.filter(|_| !self.mirror) {
+                self.read_leases.removals.leased(file.parent, ino, now);
+            }
         }
         is_granted
     }
@@ -86,6 +89,32 @@ impl Soft {
     pub(super) fn recall_read_leases(&mut self, ino: u64, now: Instant) {
         let send = recaller(&self.sessions, &self.streams, now);
         self.read_leases.recall(ino, NOBODY, send);
+    }
+
+    /// If the command continues a run of removals that wait for distant readers, recalls the leases
+    /// of the next files too. Returns those readers. They must also drop all names of the
+    /// directory, or each further removal would still wait for them to confirm its name.
+    pub(super) fn recall_ahead(
+        &mut self,
+        applied: &AppliedItem<'_>,
+        now: Instant,
+    ) -> Vec<StreamId> {
+        let (Some(Op::Unlink(_)), Some(file)) = (&applied.command.op, &applied.reply.attr) else {
+            return Vec::new();
+        };
+        let by = applied.command.session;
+        let readers = self.read_leases.other_readers(file.ino, by);
+        if readers.is_empty() {
+            return readers;
+        }
+        let siblings = self.read_leases.removals.removed(by, file.ino, now);
+        if siblings.is_empty() {
+            return Vec::new();
+        }
+        for ino in siblings {
+            self.recall_read_leases(ino, now);
+        }
+        readers
     }
 
     /// Recalls the leases that a command has outdated, and delays its reply until they are over.
@@ -143,6 +172,9 @@ impl Soft {
     /// The session has returned a recalled lease. If it has the file open, it has said so before.
     pub(crate) fn return_read_lease(&mut self, session: u64, ino: u64) -> Wake {
         self.read_leases.give_back(session, ino);
+        if !self.read_leases.is_recalled(ino) {
+            self.read_leases.removals.returned(ino, Instant::now());
+        }
         self.freed(&[ino])
     }
 }

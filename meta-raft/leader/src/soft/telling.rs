@@ -22,10 +22,11 @@ impl Soft {
         let position = applied.position;
         self.seen = self.seen.max(position);
         let by = self.stream_of(command.session);
+        let distant = self.recall_ahead(applied, now);
         let send = invalidator(&self.streams, position);
         let crowded = |stream| {
             let found = self.streams.get(&stream);
-            found.is_some_and(|(_, outbox)| outbox.is_crowded())
+            found.is_some_and(|(_, outbox)| outbox.is_crowded()) || distant.contains(&stream)
         };
         let effects = match &command.op {
             // Nothing has changed, but what others know may be outdated at any moment.
