@@ -1,12 +1,14 @@
 //! Names and attributes: answered from what is held or cached, or by the cluster.
 //!
 //! - [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings; `walk`: lists ahead
+//! - `open_ahead`: requests the read leases of listed files before they are opened
 //! - [`attr`]: getattr, setattr; [`xattr`]: extended attributes and ACLs
 //! - `publish`: commits data before its name; `sync`: `fsync` of a directory, and `syncfs`
 
 pub mod attr;
 pub mod dir;
 pub mod namespace;
+mod open_ahead;
 mod publish;
 mod removed;
 pub(crate) mod sync;
@@ -30,6 +32,7 @@ pub(crate) struct Names {
     pub(crate) data: Arc<Data>,
     pub(crate) dirs: Handles<DirHandle>,
     walk: Mutex<walk::Walk>,
+    open_plan: Mutex<open_ahead::Plan>,
 }
 
 impl Names {
@@ -40,6 +43,7 @@ impl Names {
             data: data.clone(),
             dirs: Handles::default(),
             walk: Mutex::default(),
+            open_plan: Mutex::default(),
         })
     }
 }

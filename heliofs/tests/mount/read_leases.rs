@@ -211,6 +211,33 @@ fn a_tree_that_another_mount_has_just_written_is_listed_ahead() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn small_files_in_segments_of_their_own_are_fetched_before_they_are_opened() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let writer = Mount::of(&cluster, "vol", &["--close-sync"]);
+    let content = |file: usize| vec![file as u8 + 1; 120 << 10];
+    fs::create_dir(writer.join("d")).unwrap();
+    for file in 0..FILES {
+        fs::write(writer.join(format!("d/{file}")), content(file)).unwrap();
+    }
+
+    let monitor = Monitor::on_free_port();
+    let reader = Mount::of(&cluster, "vol", &monitor.flags());
+    // Nothing is read yet, so there is no read-ahead within a file.
+    for entry in fs::read_dir(reader.join("d")).unwrap() {
+        File::open(entry.unwrap().path()).unwrap();
+    }
+    wait_for("a prefetch", Duration::from_secs(60), || {
+        let ahead = monitor.value("heliofs_blockstore_prefetched_bytes_total");
+        (ahead.unwrap() > 0.0).then_some(())
+    });
+    fs::write(writer.join("d/15"), "rewritten").unwrap();
+    assert_eq!(text(&reader.join("d/15")), "rewritten");
+    assert!(fs::read(reader.join("d/16")).unwrap() == content(16));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn holes_are_found_in_the_extents_that_came_with_the_open() {
     const KIB: i64 = 1024;
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);

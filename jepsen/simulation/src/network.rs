@@ -1,7 +1,8 @@
 //! Connections between mounts and leaders. As with TCP, frames come late, or not any more, but never out of order.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::future::join;
 use futures::stream::once;
@@ -10,6 +11,7 @@ use meta_client::wire::{Connection, Outgoing, Received, Wire};
 use meta_leader::Leader;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 
@@ -36,6 +38,8 @@ pub(crate) struct Link {
 struct Way {
     passes: watch::Sender<bool>,
     delay_ms_max: u64,
+    /// Replaces the random delays and the partitions.
+    latency: Arc<OnceLock<Duration>>,
 }
 
 impl Link {
@@ -44,6 +48,7 @@ impl Link {
         let way = |passes| Way {
             passes: watch::Sender::new(passes),
             delay_ms_max,
+            latency: Arc::default(),
         };
         Arc::new(Self {
             cluster,
@@ -56,6 +61,13 @@ impl Link {
     pub(crate) fn set(&self, to_nodes: bool, from_nodes: bool) {
         self.ways[0].passes.send_replace(to_nodes);
         self.ways[1].passes.send_replace(from_nodes);
+    }
+
+    /// From now on, the link is reliable and has a fixed latency.
+    pub(crate) fn set_round_trip(&self, time: Duration) {
+        for way in &self.ways {
+            way.latency.set(time / 2).expect("a scene sets it once");
+        }
     }
 
     /// Both ends of each connection find it closed; what was on its way is lost.
@@ -135,13 +147,33 @@ impl Way {
     }
 
     /// Until the end of `frames` has arrived, too.
-    async fn carry<T>(&self, frames: impl Stream<Item = T>, to: mpsc::UnboundedSender<T>) {
+    async fn carry<T: Send + 'static>(
+        &self,
+        frames: impl Stream<Item = T>,
+        to: mpsc::UnboundedSender<T>,
+    ) {
         let mut frames = std::pin::pin!(frames.ready_chunks(TOGETHER_MAX));
+        let mut last: Option<JoinHandle<()>> = None;
         while let Some(together) = frames.next().await {
-            self.travel().await;
-            for frame in together {
-                // The other end has hung up, which this one is yet to hear.
-                to.send(frame).ok();
+            let to = to.clone();
+            let deliver = move || {
+                for frame in together {
+                    // The other end has hung up, which this one is yet to hear.
+                    to.send(frame).ok();
+                }
+            };
+            if let Some(&latency) = self.latency.get() {
+                let before = last.take();
+                last = Some(tokio::spawn(async move {
+                    tokio::time::sleep(latency).await;
+                    if let Some(before) = before {
+                        before.await.expect("a delivery does not panic");
+                    }
+                    deliver();
+                }));
+            } else {
+                self.travel().await;
+                deliver();
             }
         }
         self.travel().await;

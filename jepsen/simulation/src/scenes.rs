@@ -17,6 +17,7 @@ mod slices;
 mod space;
 mod staged;
 mod terms;
+mod trees;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -78,6 +79,10 @@ pub(crate) enum Scene {
     CutOffWriter,
     /// A mount dies with read leases of what another mount then writes.
     DeadReader,
+    /// A distant mount reads all files of a directory, and their writer removes them.
+    DistantTree,
+    /// A mount writes, chmods and removes files that a distant mount has opened ahead.
+    OpenedAhead,
     /// A mount has a file open when the leader dies. Another mount removes the file.
     OpenAcrossElection,
     /// A mount has a lock when the leader dies. Another mount asks for it.
@@ -162,6 +167,8 @@ impl Scene {
             Self::LeasedOpen => leases::leased_open(&cluster, &a, &b).await,
             Self::CutOffWriter => leases::cut_off_writer(&a, &b).await,
             Self::DeadReader => leases::dead_reader(&a, &b).await,
+            Self::DistantTree => trees::distant_tree(&a, &b).await,
+            Self::OpenedAhead => trees::opened_ahead(&a, &b).await,
             Self::OpenAcrossElection => reports::open_across_election(&cluster, &a, &b).await,
             Self::LockAcrossElection => reports::lock_across_election(&cluster, &a, &b).await,
             Self::HeldAgain => reports::held_again(&a, &b).await,

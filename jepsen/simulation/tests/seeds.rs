@@ -162,6 +162,16 @@ fn a_dead_reader_delays_a_writer_by_one_lease_at_most() {
 }
 
 #[test]
+fn neither_a_distant_reader_nor_the_removal_of_its_files_waits_for_each_file() {
+    holds("distant-tree", 100);
+}
+
+#[test]
+fn opening_ahead_hides_no_change_and_recalls_no_delegation() {
+    holds("opened-ahead", 100);
+}
+
+#[test]
 fn open_files_and_locks_outlive_the_leader() {
     holds("open-across-election", 20);
     holds("lock-across-election", 20);

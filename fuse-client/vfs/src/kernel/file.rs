@@ -210,7 +210,7 @@ impl Kernel {
         let session = self.cx.session();
         let (opened, at) = if write {
             session.open(Ino(ino), OPEN_EXTENTS, true).await?
-        } else if let Some(leased) = session.open_leased(Ino(ino)) {
+        } else if let Some(leased) = self.names.open_leased(&session, ino, OPEN_EXTENTS).await {
             self.cx.metrics.cache_hits.inc();
             leased
         } else {

@@ -221,6 +221,7 @@ impl Names {
             cache.listed_bare(handle.ino, &page.entries);
         }
         if may_reuse {
+            self.expect_opens(handle.ino, from, &page);
             self.list_ahead(handle.ino, &page);
         }
         handle.changes.lock().names.retain(|_, when| *when > at);

@@ -77,6 +77,7 @@ impl Names {
         }
         let (mut page, at) = session.list_and_lease(Ino(ino), 0, PAGE_MIN, true).await?;
         self.cx.keep_page(generation, ino, &page, at);
+        self.expect_opens(ino, 0, &page);
         self.list_below(ino, &page, Found::Ahead);
         // A program that only needs the names must not wait for a slow writer.
         drop(done);

@@ -493,6 +493,23 @@ impl Session {
         expect_body!(self.read(body).await?, Extents, "get_extents")
     }
 
+    /// Reads a file's first extents and asks for its read lease, without opening it.
+    #[doc(hidden)]
+    pub async fn lease_file(
+        &self,
+        ino: Ino,
+        extents_max: u32,
+    ) -> Result<v1::ExtentPage, ClientError> {
+        let body = Body::GetExtents(v1::GetExtents {
+            ino: ino.0,
+            offset: 0,
+            length: u64::MAX,
+            extents_max,
+        });
+        let response = settle(self.call_with(body, Wish::ReadLease).await?)?;
+        Ok(expect_body!(response, Extents, "get_extents")?.0)
+    }
+
     /// Usage and limits of the volume.
     pub async fn stat_fs(&self, ino: Ino) -> Result<v1::StatFsReply, ClientError> {
         let body = Body::StatFs(v1::StatFs { ino: ino.0 });

@@ -139,6 +139,10 @@ impl ReadLeases {
         }
     }
 
+    pub(super) fn has(&self, ino: u64) -> bool {
+        self.leases.contains(&ino)
+    }
+
     /// The response that an open of the file would get.
     pub(super) fn file(&mut self, ino: u64) -> Option<(v1::Opened, Position)> {
         let lease = self.leases.get(&ino)?;

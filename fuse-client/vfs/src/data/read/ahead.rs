@@ -1,16 +1,39 @@
-//! Connects a handle's read-ahead window to the file's extents and to the segment store.
+//! Connects read-ahead, within a file and across small files, to their extents and to the segment store.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 
+use blockstore::FrameRange;
 use futures::future::poll_immediate;
+use heliofs_proto::v1;
 
 use super::gather::Reader;
 use crate::buffer::extents::Part;
 use crate::data::handle::FileHandle;
 
+/// A larger file is not fetched before it is opened, because the program may want little of it.
+const SMALL_FILE_BYTES: u64 = 128 << 10;
+
+/// With this many files in a segment, reads need fewer requests than prefetching would, because
+/// each read brings its neighbours along.
+const PACKED_FILES: usize = 4;
+
 impl Reader {
+    /// Prefetches the small ones among files that are about to be opened, unless they are packed.
+    pub(crate) fn prefetch_small_files<'a>(&self, files: impl Iterator<Item = &'a v1::ExtentPage>) {
+        let bytes_max = SMALL_FILE_BYTES.min(self.cx.options.read_ahead_bytes_max);
+        let frames: Vec<_> = files
+            .filter(|it| it.elsewhere.is_empty() && it.attr.is_some_and(|it| it.size <= bytes_max))
+            .filter_map(|it| FrameRange::of_extent(it.extents.first()?, 0..bytes_max))
+            .collect();
+        let segments: BTreeSet<_> = frames.iter().map(|it| it.segment).collect();
+        if frames.len() < PACKED_FILES * segments.len() {
+            self.storage.store().prefetch(frames);
+        }
+    }
+
     /// Prefetches ahead of a read of `range`, in a file of `size` bytes.
     pub(super) fn read_ahead(self: &Arc<Self>, file: &FileHandle, range: &Range<u64>, size: u64) {
         let locate = |ahead: Range<u64>| {

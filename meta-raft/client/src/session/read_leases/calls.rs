@@ -39,6 +39,13 @@ impl Session {
             .await
     }
 
+    /// Whether the session could use a read lease of the file, and has neither that nor the file open.
+    #[doc(hidden)]
+    pub fn lacks_read_lease(&self, Ino(ino): Ino) -> bool {
+        self.under_lease()
+            .is_some_and(|state| !state.read_leases.has(ino) && !state.opens.has(ino))
+    }
+
     /// Whether `name` is known not to exist in `parent`, under the directory's read lease.
     pub fn is_missing(&self, parent: Ino, name: &[u8]) -> bool {
         self.under_lease()
