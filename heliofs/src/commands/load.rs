@@ -10,7 +10,7 @@ use crate::show::output;
 use crate::show::progress::Bars;
 use crate::target::buckets::find_keys;
 use crate::target::connect::Access;
-use crate::target::storage::{Keys, credentials};
+use crate::target::storage::{Encrypting, Keys, credentials};
 use crate::volume::{other_cluster, print_result};
 
 /// Which file, and what volume it becomes.
@@ -29,6 +29,8 @@ pub(crate) struct Options {
     bucket: Option<String>,
     #[command(flatten)]
     keys: Keys,
+    #[command(flatten)]
+    encrypting: Encrypting,
     /// File with an admin token of the cluster that the dump came from [default: this cluster's token].
     #[arg(long, value_name = "FILE", conflicts_with = "drill")]
     source_token_file: Option<PathBuf>,
@@ -67,6 +69,7 @@ impl Takeover {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
+    let sse = options.encrypting.kind()?;
     let target = options.access.target(&options.url, None)?;
     let input = match options.file == Path::new("-") {
         true => Input::Stream {
@@ -85,7 +88,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             options.access.with_file(options.source_token_file),
         )),
     };
-    let loaded = load::load(&target, input, &options, &Bars { json }).await?;
+    let loaded = load::load_with_sse(&target, input, &options, sse, &Bars { json }).await?;
     if json {
         return print_result(&loaded);
     }

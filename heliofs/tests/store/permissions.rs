@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::support::faults::Request;
 use crate::support::mirror::{catch_up, mirror_of, wait_complete};
 use crate::support::odd_s3::{Habit, OddS3};
+use crate::support::token::keep;
 use crate::support::{Cluster, Ran, scratch};
 
 const MANUAL: &str = include_str!("../../../docs/guide/buckets.md");
@@ -93,7 +94,14 @@ impl Account {
             // The parts of an upload get the encryption that it began with.
             let creates = matches!(request.method.as_str(), "PUT" | "POST")
                 && !request.target.contains("uploadId");
-            if !is_allowed || creates && is_plain {
+            // The bucket `west` is in another region, where only the key of that name works.
+            let has_wrong_key =
+                request.target.starts_with("/west/") && !head.contains("kms-key-id: west");
+            // The mock lists no directories. When this is denied, a recovery uses the volume's name.
+            let mut parameters = request.target.split(['?', '&']);
+            let lists_volumes = request.target.contains("delimiter=")
+                && parameters.any(|it| it.replace("%2F", "/") == "prefix=team/");
+            if !is_allowed || lists_volumes || creates && (is_plain || has_wrong_key) {
                 return Some((403, "AccessDenied"));
             }
             // Every object of the mock has the ETag "x".
@@ -109,6 +117,29 @@ impl Account {
         account
     }
 
+    /// Stores a file that is large enough to get an object.
+    fn store(&self, name: &str) {
+        let files = scratch();
+        fs::write(files.path().join(name), vec![1; 100_000]).unwrap();
+        let line = format!("sync {}/ META/", files.path().display());
+        self.run("read-write", &line).success();
+    }
+
+    /// Backs up and dumps the volume with a file in it, and replaces the cluster by an empty one.
+    fn lose_cluster(&mut self) {
+        self.store("before");
+        for line in ["backup mark META last", "dump META LOCAL/dump"] {
+            self.run("read-write", line).success();
+        }
+        self.cluster.wipe();
+    }
+
+    /// The keys and contents in the bucket `data`.
+    fn objects(&self) -> impl Iterator<Item = (String, Vec<u8>)> {
+        let keys = self.s3.keys("data/").into_iter();
+        keys.filter_map(|key| Some((key.replacen("data/", "", 1), self.s3.get(&key)?)))
+    }
+
     fn run(&self, policy: &str, line: &str) -> Ran {
         self.run_at(&self.cluster, policy, line)
     }
@@ -116,6 +147,7 @@ impl Account {
     fn run_at(&self, cluster: &Cluster, policy: &str, line: &str) -> Ran {
         let line = line.replace("META", &cluster.volume_url("vol"));
         let line = line.replace("STORE/", &self.s3.url(""));
+        let line = line.replace("LOCAL/", &format!("{}/", cluster.directory.display()));
         let words: Vec<_> = line.split(' ').collect();
         cluster.run_with(&words, |command| {
             command.env("HELIOFS_ACCESS_KEY", policy);
@@ -178,13 +210,10 @@ fn the_documented_policy_is_enough_to_abort_and_to_complete_a_multipart_upload()
 
 #[test]
 fn the_documented_policies_are_enough_for_a_mirror_and_for_destroy() {
-    let (account, files) = (Account::with_volume(), scratch());
-    fs::write(files.path().join("file"), vec![1; 100_000]).unwrap();
-    let fill = format!("sync {}/ META/", files.path().display());
+    let account = Account::with_volume();
     // An upload of the backup could otherwise arrive after `destroy` has listed the bucket.
-    for line in ["backup rm META --yes", &fill] {
-        account.run("read-write", line).success();
-    }
+    account.run("read-write", "backup rm META --yes").success();
+    account.store("file");
     let source = &account.cluster;
     let mirror = mirror_of(source, &source.url(), 1, &[]);
     catch_up(source, &mirror, "vol");
@@ -222,5 +251,71 @@ fn a_fence_store_needs_its_documented_policy_and_keeps_its_encryption() {
     account.run("fence", &wrong).failure(1, "AccessDenied");
     for line in [plain, "config META --fence-store none"] {
         account.run("fence", line).success();
+    }
+}
+
+#[test]
+fn a_copy_in_another_region_is_recovered_or_loaded_with_a_kms_key_of_that_region() {
+    for line in [
+        "backup recover META STORE/west/team",
+        "load META LOCAL/dump --bucket STORE/west/team",
+    ] {
+        let mut account = Account::with_volume();
+        account
+            .run("read-write", "config META --sse-kms-key east")
+            .success();
+        account.lose_cluster();
+        for (key, content) in account.objects() {
+            account.s3.put(&format!("west/{key}"), &content);
+        }
+        let rejected = account.run("read-write", line).failure(1, "test object");
+        assert!(rejected.err.contains("KMS key east"), "{rejected:?}");
+        let line = format!("{line} --sse-kms-key west");
+        account.run("read-write", &line).success();
+        account.store("after");
+        account
+            .run("read-write", "fsck META --level data")
+            .success();
+    }
+}
+
+#[test]
+fn a_recovery_on_another_kind_of_store_warns_that_it_drops_the_encryption() {
+    let mut account = Account::with_volume();
+    account.lose_cluster();
+    for (key, content) in account.objects() {
+        let path = account.cluster.directory.join(key);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+    let ran = account
+        .run("read-write", "backup recover META LOCAL/team")
+        .success();
+    assert!(ran.err.contains("aws:kms does not carry over"), "{ran:?}");
+}
+
+#[test]
+fn without_a_token_a_separate_backup_bucket_gets_the_given_encryption_or_a_warning() {
+    for sse in ["", " --sse kms"] {
+        let mut account = Account::with_volume();
+        let separate = "backup create META --bucket STORE/backup/team --sse kms";
+        account.run("read-write", separate).success();
+        account.lose_cluster();
+        keep(
+            &account.cluster.directory.join("other"),
+            &"fedcba9876543210".repeat(2),
+        );
+        let line = format!(
+            "backup recover META STORE/backup/team --source-token-file LOCAL/other \
+             --without-tokens --force{sse}"
+        );
+        let ran = account.run("read-write", &line).success();
+        let warns = ran.err.contains("encryption is not known");
+        assert_eq!(warns, sse.is_empty(), "{ran:?}");
+        if !warns {
+            account
+                .run("read-write", "backup mark META resumed")
+                .success();
+        }
     }
 }

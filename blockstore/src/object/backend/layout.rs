@@ -32,6 +32,16 @@ pub fn without_options(storage: &str) -> &str {
     storage.strip_suffix(OPTIONS).unwrap_or(storage)
 }
 
+/// Makes the storage type say whether the bucket has options. The nodes do not do that for a volume
+/// that is loaded.
+#[doc(hidden)]
+pub fn mark_options(config: &mut StorageConfig) {
+    config.storage = without_options(&config.storage).to_owned();
+    if super::writing::is_set(config) {
+        config.storage.push_str(OPTIONS);
+    }
+}
+
 /// What `StorageConfig::storage` says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]

@@ -18,6 +18,7 @@ use super::{At, ReadOptions};
 use crate::progress::Progress;
 use crate::volume::format::BucketLocation;
 use crate::volume::load::{LoadMode, expect_current_nodes};
+use crate::volume::storage::ServerSideEncryption;
 use crate::volume::{ClusterAccess, Lazy, guard, serialize};
 
 /// What [`recover`] restores, and how it treats the lost cluster.
@@ -95,7 +96,22 @@ pub async fn recover(
     options: &RecoverOptions,
     progress: &dyn Progress,
 ) -> Result<Recovery> {
-    Box::pin(recover_all(cluster, options, false, progress)).await
+    recover_with_sse(cluster, options, None, progress).await
+}
+
+/// As [`recover`], and sets the server-side encryption of new objects in the named buckets. A volume
+/// whose backup is in a separate bucket keeps the setting of its own bucket.
+///
+/// # Errors
+///
+/// Those of [`recover`]. A volume fails if its own bucket rejects a test object with that encryption.
+pub async fn recover_with_sse(
+    cluster: &Cluster,
+    options: &RecoverOptions,
+    sse: Option<ServerSideEncryption>,
+    progress: &dyn Progress,
+) -> Result<Recovery> {
+    Box::pin(recover_all(cluster, options, sse, false, progress)).await
 }
 
 /// As [`recover`], but also rolls the volumes that `cluster` has already forward or back to the
@@ -111,12 +127,13 @@ pub async fn recover_in_place(
     options: &RecoverOptions,
     progress: &dyn Progress,
 ) -> Result<Recovery> {
-    Box::pin(recover_all(cluster, options, true, progress)).await
+    Box::pin(recover_all(cluster, options, None, true, progress)).await
 }
 
 async fn recover_all(
     cluster: &Cluster,
     options: &RecoverOptions,
+    sse: Option<ServerSideEncryption>,
     in_place: bool,
     progress: &dyn Progress,
 ) -> Result<Recovery> {
@@ -158,6 +175,7 @@ async fn recover_all(
             let job = Job {
                 cluster: store.as_ref().map_or(cluster, |store| &store.cluster),
                 options,
+                sse: sse.as_ref(),
                 read: &read,
                 found,
                 authority,

@@ -3,6 +3,7 @@
 mod frames;
 pub(crate) mod retained;
 pub(crate) mod source;
+pub(crate) mod sse;
 pub(crate) mod transfer;
 
 use std::io::Read;
@@ -28,7 +29,7 @@ use self::transfer::transfer;
 use crate::cluster::tokens::hash;
 use crate::progress::Progress;
 use crate::volume::dump_file::{Header, Reader, Storage};
-use crate::volume::storage::{StorageKind, WriteSettings, store_options};
+use crate::volume::storage::{ServerSideEncryption, StorageKind, WriteSettings, store_options};
 use crate::volume::{ClusterAccess, Lazy, LazyCredentials, guard, serialize};
 
 /// The log item level from which nodes know drill copies and backups. Earlier ones would load a
@@ -110,6 +111,22 @@ pub async fn load(
     options: &LoadOptions,
     progress: &dyn Progress,
 ) -> Result<Loaded> {
+    load_with_sse(target, input, options, None, progress).await
+}
+
+/// As [`load`], and sets the server-side encryption of new objects. With `None`, the volume keeps
+/// the one in the dump.
+///
+/// # Errors
+///
+/// As for [`load`]. It also fails if the bucket rejects a test object with that encryption.
+pub async fn load_with_sse(
+    target: &Target,
+    input: Input,
+    options: &LoadOptions,
+    sse: Option<ServerSideEncryption>,
+    progress: &dyn Progress,
+) -> Result<Loaded> {
     let drill = options.mode == LoadMode::Drill;
     let (shown, opened, file) = match input {
         Input::File(path) => (path.display().to_string(), Reader::open(&path), Some(path)),
@@ -119,9 +136,13 @@ pub async fn load(
     let (reader, header) = opened.while_(&reading)?;
     let authority = guard::admin(&target.cluster).await?;
     expect_current_nodes(&target.cluster, drill || header.second.is_some()).await?;
-    let storage = storage(options, &header.storage, options.bucket.as_ref())?;
+    let recorded = storage(options, &header.storage)?;
+    let mut storage = sse::apply(sse.as_ref(), recorded.clone())?;
+    if let Some(address) = &options.bucket {
+        storage.bucket.clone_from(address);
+    }
     WriteSettings::expect_supported(&target.cluster, &storage).await?;
-    if without_options(&storage.storage) != storage.storage && !writing::is_set(&storage) {
+    if without_options(&recorded.storage) != recorded.storage && !writing::is_set(&recorded) {
         progress.note(
             "note: an earlier release wrote this dump and left out the volume's server-side \
              encryption or storage class; set it again with `heliofs config`",
@@ -172,6 +193,9 @@ pub async fn load(
     }
     let mut succession =
         Succession::begin(options.mode, former, survey, &bucket, &target.cluster).await?;
+    if !drill {
+        sse::check(sse.as_ref(), &recorded, &storage, &bucket, progress).await?;
+    }
     dumped.fence = fence.or(header.fenced.then(v1::FenceStore::default));
     succession.take_fence(&dumped, progress).await?;
     let begin = v1::LoadBegin {
@@ -307,14 +331,10 @@ fn second(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig> 
         credentials: given.map_or_else(|| options.credentials.clone(), Lazy::new),
         ..LoadOptions::default()
     };
-    storage(&options, dumped, None)
+    storage(&options, dumped)
 }
 
-fn storage(
-    options: &LoadOptions,
-    dumped: &Storage,
-    address: Option<&String>,
-) -> Result<v1::StorageConfig> {
+fn storage(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig> {
     let (mut access_key, mut secret_key) = (dumped.access_key.clone(), dumped.secret_key.clone());
     let kind = StorageKind::known(&dumped.kind)?;
     if kind != StorageKind::File && (options.replace_credentials || access_key.is_empty()) {
@@ -332,7 +352,7 @@ fn storage(
     };
     Ok(v1::StorageConfig {
         storage: dumped.kind.clone(),
-        bucket: address.unwrap_or(&dumped.bucket).clone(),
+        bucket: dumped.bucket.clone(),
         access_key,
         secret_key,
         region: dumped.region.clone(),

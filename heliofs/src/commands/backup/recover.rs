@@ -15,6 +15,7 @@ use crate::target::backups::BucketFlags;
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
 use crate::target::resolve::require_whole;
+use crate::target::storage::Encrypting;
 use crate::volume::{print_result, volume_key};
 
 /// Which backups, and into which cluster.
@@ -39,10 +40,12 @@ pub(crate) struct Options {
     at: String,
     /// Roll a volume that this cluster has forward or back to that moment. Its present state stays
     /// in the backup, and if it cannot, --force drops it. With META-URL/VOLUME, no bucket is needed.
-    #[arg(long, conflicts_with = "drill")]
+    #[arg(long, conflicts_with_all = ["drill", "sse", "sse_kms_key"])]
     in_place: bool,
     #[command(flatten)]
     flags: BucketFlags,
+    #[command(flatten)]
+    encrypting: Encrypting,
     #[command(flatten)]
     passphrase: PassphraseSource,
     /// File with an admin token of the lost cluster, which unlocks the tokens, proxy groups and
@@ -58,6 +61,7 @@ pub(crate) struct Options {
 
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let at = time::parse(&options.at)?;
+    let sse = options.encrypting.kind()?;
     require_whole(&options.url)?;
     let connected = options.access.connect(&options.url)?;
     let source = options
@@ -82,7 +86,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let mut recovery = if options.in_place {
         recover::recover_in_place(&connected.cluster, &wanted, &Bars { json }).await?
     } else {
-        recover::recover(&connected.cluster, &wanted, &Bars { json }).await?
+        recover::recover_with_sse(&connected.cluster, &wanted, sse, &Bars { json }).await?
     };
     let is_alone = recovery.recovered.is_empty() && recovery.present.is_empty();
     if let (true, [only]) = (is_alone, &recovery.failed[..]) {

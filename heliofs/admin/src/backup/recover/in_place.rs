@@ -125,7 +125,7 @@ pub(super) async fn run(
         begin = v1::LoadBegin {
             name: begin.name,
             replace: true,
-            ..job.describe(&part).await?
+            ..job.describe(&part, &bucket).await?
         };
         let saved = job.found.secrets.as_ref().and_then(|it| it.volume.as_ref());
         present.fence = match saved {

@@ -1,6 +1,6 @@
 //! The steps that restore one volume from its backup.
 
-use blockstore::object::backend::layout::Layout;
+use blockstore::object::backend::layout::{self, Layout};
 use blockstore::{Bucket, StoreError};
 use heliofs_backup::lineage::Owner;
 use heliofs_backup::lineage::evidence::Survey;
@@ -17,14 +17,16 @@ use crate::backup::workspace::Workspace;
 use crate::backup::{At, ReadOptions, failure};
 use crate::progress::Progress;
 use crate::volume::load::source::{Former, Succession};
-use crate::volume::load::{LoadMode, reachable_second, retained};
-use crate::volume::storage::store_options;
+use crate::volume::load::{LoadMode, reachable_second, retained, sse};
+use crate::volume::storage::{ServerSideEncryption, store_options};
 use crate::volume::{ClusterAccess, Lazy, guard};
 
 /// The recovery of one volume.
 pub(super) struct Job<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) options: &'a RecoverOptions,
+    /// The encryption of new objects in the bucket that has the backup.
+    pub(super) sse: Option<&'a ServerSideEncryption>,
     pub(super) read: &'a ReadOptions,
     pub(super) found: &'a Found,
     pub(super) authority: guard::Authority,
@@ -67,7 +69,7 @@ impl Job<'_> {
         let replayed = self.replay().await?;
         let begin = v1::LoadBegin {
             objects,
-            ..self.describe(&part).await?
+            ..self.describe(&part, &bucket).await?
         };
         succession.take_fence(&found.volume, self.progress).await?;
         self.load(begin, replayed, part.contents.retention(), succession)
@@ -77,7 +79,8 @@ impl Job<'_> {
     /// The newest part of the backup, and the volume's own bucket.
     pub(super) async fn open(&self) -> Result<(Part, Bucket)> {
         let part = self.found.current().await.map_err(failure)?;
-        let bucket = Bucket::open(&self.found.storage(), self.found.prefix(), &store_options())?;
+        let storage = sse::apply(self.own_sse(&part), self.found.storage())?;
+        let bucket = Bucket::open(&storage, self.found.prefix(), &store_options())?;
         match bucket.check_owner().await {
             Err(error @ StoreError::Invalid(_)) if bucket.moved_to().await?.is_some() => {
                 Err(Error::from(error).hint("recover it from that bucket"))
@@ -164,27 +167,59 @@ impl Job<'_> {
         })
     }
 
-    /// The volume's buckets, as the backup knows them.
-    pub(super) async fn describe(&self, part: &Part) -> Result<v1::LoadBegin> {
+    /// The encryption that was chosen for the volume's own bucket.
+    fn own_sse(&self, part: &Part) -> Option<&ServerSideEncryption> {
+        self.sse.filter(|_| !part.contents.catalog.separate_bucket)
+    }
+
+    /// The separate bucket that has `part`. Its encryption is not tested, because an immutable
+    /// bucket would not let the test object go. The backup's status reports a wrong one.
+    fn separate_bucket(&self, part: &Part, saved: Option<&StorageConfig>) -> Result<StorageConfig> {
+        let mut named = StorageConfig {
+            uuid: part.uuid.clone().unwrap_or_default(),
+            ..part.bucket.clone()
+        };
+        if let Some(saved) = saved.filter(|it| it.storage == named.storage) {
+            named.sse.clone_from(&saved.sse);
+            named.sse_kms_key.clone_from(&saved.sse_kms_key);
+        }
+        ServerSideEncryption::set(self.sse.cloned(), &mut named, None)?;
+        if self.sse.is_none() && self.options.mode != LoadMode::Drill {
+            let command = "heliofs backup create --bucket";
+            if let Some(saved) = saved {
+                sse::report(saved, &named, command, self.progress);
+            } else if named.storage != layout::FILE {
+                self.progress.note(&format!(
+                    "warning: the backup's server-side encryption is not known without an admin \
+                     token of the lost cluster, so new objects get the bucket's default; \
+                     `{command}` sets one with --sse"
+                ));
+            }
+        }
+        Ok(named)
+    }
+
+    /// The volume's buckets, as the backup knows them. This may store a test object in its own
+    /// `bucket`, so the takeover must have been allowed.
+    pub(super) async fn describe(&self, part: &Part, bucket: &Bucket) -> Result<v1::LoadBegin> {
         let found = self.found;
         let saved = found.secrets.clone().unwrap_or_default();
         let mut backup_store = None;
         if part.contents.catalog.separate_bucket {
-            let mut named = StorageConfig {
-                uuid: part.uuid.clone().unwrap_or_default(),
-                ..part.bucket.clone()
-            };
-            if let Some(saved) = saved
-                .store
-                .as_ref()
-                .filter(|it| it.storage == named.storage)
-            {
-                named.sse.clone_from(&saved.sse);
-                named.sse_kms_key.clone_from(&saved.sse_kms_key);
-            }
+            let named = self.separate_bucket(part, saved.store.as_ref())?;
             backup_store = Some(self.to_store(named, saved.store).await?);
         }
-        let own = self.to_store(found.storage(), saved.volume.and_then(|it| it.storage));
+        let (wanted, drill) = (self.own_sse(part), self.options.mode == LoadMode::Drill);
+        let storage = sse::apply(wanted, found.storage())?;
+        if !drill {
+            let recorded = saved
+                .volume
+                .clone()
+                .unwrap_or_else(|| part.contents.volume());
+            let recorded = recorded.storage.unwrap_or_default();
+            sse::check(wanted, &recorded, &storage, bucket, self.progress).await?;
+        }
+        let own = self.to_store(storage, saved.volume.and_then(|it| it.storage));
         Ok(v1::LoadBegin {
             volume: found.volume.id,
             name: found.volume.name.clone(),
@@ -194,7 +229,7 @@ impl Job<'_> {
             backup_store,
             block_store: found.volume.block_store.clone(),
             prefix: found.prefix().to_owned(),
-            drill: self.options.mode == LoadMode::Drill,
+            drill,
             ..v1::LoadBegin::default()
         })
     }
