@@ -67,7 +67,8 @@ fn a_volume_on_gcs_gets_its_key_and_class_from_a_block_store_and_shows_no_secret
         "--fence-store",
         &fence,
     ];
-    cluster.run_with(&format, |it| gcs.keys(it)).success();
+    let notes = cluster.run_with(&format, |it| gcs.keys(it)).success().err;
+    assert!(notes.contains("cannot check a fence store"), "{notes}");
 
     let mount = cluster.mount("vol");
     fs::write(mount.join("file"), noise(100_000, 1)).unwrap();

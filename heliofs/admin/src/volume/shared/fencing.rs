@@ -274,12 +274,20 @@ pub(crate) async fn fence(
     fence::claim(&register, me, &url, fence::lease(&store))
         .await
         .map_err(not_claimed)?;
+    let kind = store.store.as_ref().and_then(StorageKind::of);
     let update = UpdateVolumeRequest {
         name: volume.name.clone(),
         fence: Some(store),
         ..UpdateVolumeRequest::default()
     };
     let fenced = cluster.update_volume(update).await?;
+    if kind == Some(StorageKind::Gcs) {
+        progress.note(
+            "note: heliofs cannot check a fence store on GCS for versioning or soft delete; turn \
+             both off, or the bucket keeps a version of the marker for every renewal",
+        );
+        return Ok(fenced);
+    }
     // Unlike the bucket's settings, this can be read with the permissions that a fence store needs.
     match register.read().await {
         Ok(Some((_, version))) if version.is_retained() => {
