@@ -172,6 +172,17 @@ async fn the_floor_hides_no_later_file_whose_name_sorts_before_it() {
 }
 
 #[tokio::test]
+async fn the_floor_hides_no_catalog_of_a_later_term_whose_name_sorts_first() {
+    let [older, newer] = ["catalog-0-9-1-0", "catalog-0-10-2-0"].map(|it| Name::parse(it).unwrap());
+    let mut files = files_from(0, 2000);
+    files[0] = older;
+    let (archive, store) = archive_with(&files);
+    record_floor(&archive, &files).await;
+    store.lock().set(newer, Some(vec![0; 10]));
+    assert!(archive.list().await.unwrap().0.contains_key(&newer));
+}
+
+#[tokio::test]
 async fn a_floor_that_is_damaged_or_too_high_is_ignored() {
     let files = files_from(0, 2000);
     let (archive, _) = archive_with(&files);
