@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::support::faults::Request;
 use crate::support::mirror::{catch_up, mirror_of, wait_complete};
 use crate::support::odd_s3::{Habit, OddS3};
-use crate::support::token::keep;
-use crate::support::{Cluster, Ran, scratch};
+use crate::support::token::{keep, token};
+use crate::support::{Cluster, Mount, Ran, scratch};
 
 const MANUAL: &str = include_str!("../../../docs/guide/buckets.md");
 const KMS_KEY: &str = "arn:aws:kms:REGION:ACCOUNT:key/KEY";
@@ -88,6 +88,7 @@ impl Account {
             let policy = [statements(id), statements("kms")].concat();
             let is_allowed = needs(request, exists).iter().all(|(action, resource)| {
                 (id, *action) != ("fence", *withheld.lock())
+                    && (id, *action) != ("read-only", "kms:GenerateDataKey")
                     && policy.iter().any(|it| grants(it, action, resource))
             });
             let is_plain = !head.contains("x-amz-server-side-encryption: aws:kms");
@@ -185,6 +186,61 @@ fn the_documented_policies_are_enough_for_a_volume_its_backup_and_sync() {
     ] {
         account.run(policy, line).success();
     }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_documented_policy_is_enough_for_a_mount_with_read_only_credentials() {
+    let account = Account::with_volume();
+    account.store("file");
+    keep(&account.cluster.directory.join("secret"), "reader-secret");
+    let line =
+        "config META --read-only-access-key read-only --read-only-secret-key-file LOCAL/secret";
+    account.run("read-write", line).success();
+    let reader = token(&account.cluster, "reader", &["vol", "--read-only"]);
+    account.s3.take_heads();
+    let mount = Mount::with_token(&account.cluster, "vol", &reader, &[]);
+    assert!(fs::read(mount.join("file")).unwrap() == vec![1; 100_000]);
+    mount.unmount();
+    let heads = account.s3.take_heads();
+    assert!(heads.iter().any(|it| it.contains("Credential=read-only/")));
+}
+
+#[test]
+fn the_documented_policies_are_enough_to_recover_and_to_load_a_volume() {
+    for line in [
+        "backup recover META STORE/data/team",
+        "load META LOCAL/dump",
+    ] {
+        let mut account = Account::with_volume();
+        account.lose_cluster();
+        account.run("read-write", line).success();
+        // The commands only warn if they cannot write this marker.
+        assert!(account.s3.get("data/team/vol/.heliofs-epoch").is_some());
+        account
+            .run("read-write", "fsck META --level data")
+            .success();
+    }
+}
+
+#[test]
+fn the_documented_policy_is_enough_to_move_a_volume_and_to_move_objects() {
+    let account = Account::with_volume();
+    account.store("file");
+    let s3 = &account.s3;
+    s3.put("from/team/vol/file", b"text");
+    for line in [
+        "config META --bucket STORE/moved/team",
+        "fsck META --level data",
+        "sync STORE/from/team/vol/ STORE/into/team/vol/ --sse kms --delete-src",
+    ] {
+        account.run("read-write", line).success();
+    }
+    // A move goes on if it may not write this marker.
+    let marker = s3.get("data/team/vol/.heliofs-volume").unwrap();
+    assert!(String::from_utf8_lossy(&marker).contains("moved_to"));
+    assert!(s3.keys("from/").is_empty());
+    assert_eq!(s3.keys("into/"), ["into/team/vol/file"]);
 }
 
 #[test]
