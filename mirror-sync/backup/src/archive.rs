@@ -10,6 +10,7 @@ use std::time::Duration;
 use blockstore::object::backend::layout;
 use blockstore::{Bucket, StoreError, StoreOptions};
 use futures::{StreamExt, TryStreamExt};
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1::StorageConfig;
 use prost::Message;
 
@@ -69,6 +70,12 @@ impl Archive {
     /// Lists the files.
     pub async fn list(&self) -> Result<Index> {
         Ok(floor::list(&self.bucket).await?)
+    }
+
+    /// Records that no file begins before `oldest`, and that none will.
+    #[doc(hidden)]
+    pub async fn record_floor(&self, oldest: Position) -> Result {
+        Ok(floor::record(&self.bucket, oldest).await?)
     }
 
     /// Reads a file of about `bytes` and verifies its checksum. Returns `None` if it does not exist.

@@ -25,7 +25,7 @@ pub(crate) enum Fault {
     RequiredSse,
     /// It requires another one.
     RequiredKms,
-    /// A delete is rejected.
+    /// A delete or an overwrite is rejected.
     ImmutableObject,
 }
 
@@ -56,13 +56,14 @@ impl Fault {
             Self::RequiredSse | Self::RequiredKms => {
                 is_of_object && matches!(method, "PUT" | "POST")
             }
-            Self::ImmutableObject => is_of_object && method == "DELETE",
+            Self::ImmutableObject => is_of_object && matches!(method, "PUT" | "DELETE"),
             _ => true,
         }
     }
 
     pub(crate) fn strike(self, s3: &mut S3, request: &Request) -> Reply {
         let sse = request.header("x-amz-server-side-encryption");
+        let creates = request.method == "PUT" && !s3.objects.contains_key(&request.path());
         Reply::Whole(match self {
             Self::Stall => return Reply::Nothing(Connection::Stalls),
             Self::StalledBody => return Reply::Half(s3.respond(request), Connection::Stalls),
@@ -79,6 +80,7 @@ impl Fault {
             Self::UnorderedListing => s3.list(request, true),
             Self::ExpiredCredentials => Response::error(400, "ExpiredToken"),
             Self::RequiredSse if sse == Some("AES256") => s3.respond(request),
+            Self::ImmutableObject if creates => s3.respond(request),
             Self::RequiredSse | Self::RequiredKms | Self::ImmutableObject => {
                 Response::error(403, "AccessDenied")
             }

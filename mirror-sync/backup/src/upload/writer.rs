@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::steady::SteadyClock;
 use super::{Job, Term, catalog, drill, revocations, ship, upkeep};
-use crate::archive::{Archive, floor};
+use crate::archive::Archive;
 use crate::catalog::Contents;
 use crate::error::{Error, Result};
 use crate::index::{Index, Name, Point, Window};
@@ -317,8 +317,7 @@ impl<'a> Writer<'a> {
         // passes it, so the order of these two reads misses none.
         let next = self.shipped.lock().0;
         let oldest = self.index.lock().oldest().map_or(next, |it| it.min(next));
-        let recorded = floor::record(self.archive.bucket(), oldest).await;
-        let recorded = recorded.map_err(Error::from);
+        let recorded = self.archive.record_floor(oldest).await;
         self.progress.unless_rejected(recorded).map(drop)
     }
 

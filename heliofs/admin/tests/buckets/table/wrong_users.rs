@@ -41,6 +41,14 @@ fn the_table_finds_users_that_mishandle_an_error() {
         CREATES,
         async |server| put(server).await.or(Ok(())),
     );
+    assert_found(
+        (Violation::FalseSuccess, Fault::ImmutableObject),
+        &["~new/vol/x"],
+        async |server| {
+            let replaced = open(server, "new")?.put("x", CONTENT.into()).await;
+            replaced.or(Ok(()))
+        },
+    );
     assert_found((Violation::Hang, Fault::Stall), CREATES, async |server| {
         if put(server).await.is_err() {
             std::future::pending::<()>().await;

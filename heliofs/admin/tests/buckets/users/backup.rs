@@ -3,6 +3,7 @@
 use blockstore::StoreOptions;
 use blockstore::object::marker::checksum;
 use blockstore::object::prefixes;
+use bytes::Bytes;
 use heliofs_backup::index::Name;
 use heliofs_backup::{Archive, Error};
 use heliofs_proto::ids::{Epoch, Position};
@@ -62,6 +63,15 @@ async fn setup(server: &Server) -> Outcome {
     upload(server, &FILES).await
 }
 
+fn floor(seq: u64) -> Bytes {
+    checksum::encode(&serde_json::json!({ "format": 1, "epoch": 0, "seq": seq }))
+}
+
+async fn setup_with_floor(server: &Server, seq: u64) -> Outcome {
+    server.insert("own/vol/.heliofs-backup-floor", floor(seq));
+    setup(server).await
+}
+
 #[test]
 fn a_backup_uploads_its_files() {
     let row = Row::changing(&[
@@ -100,12 +110,23 @@ fn a_backup_deletes_only_expired_files_and_manifests_first() {
 }
 
 #[test]
+fn a_backup_raises_its_floor() {
+    let mut row = Row::changing(&["+own/vol/.heliofs-backup-floor"]);
+    // The former floor is not needed, and is deleted first where it cannot be overwritten.
+    row.view = |_, content| (*content != floor(0)).then(|| content.clone());
+    let with_floor = async |server: &Server| setup_with_floor(server, 0).await;
+    row.check(with_floor, async |server| {
+        let oldest = Position {
+            epoch: Epoch(0),
+            seq: 1000,
+        };
+        Ok(open(server).await?.record_floor(oldest).await?)
+    });
+}
+
+#[test]
 fn a_recovery_finds_and_reads_the_whole_backup() {
-    let with_floor = async |server: &Server| {
-        let floor = serde_json::json!({ "format": 1, "epoch": 0, "seq": 1000 });
-        server.insert("own/vol/.heliofs-backup-floor", checksum::encode(&floor));
-        setup(server).await
-    };
+    let with_floor = async |server: &Server| setup_with_floor(server, 1000).await;
     Row::changing(&[]).check(with_floor, async |server| {
         let volumes = prefixes(&storage(server, "own"), &StoreOptions::default()).await?;
         ensure(volumes == [PREFIX], "the volume was not found")?;
