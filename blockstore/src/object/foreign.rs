@@ -38,6 +38,10 @@ pub(super) struct OfObject;
 #[derive(Clone, Copy)]
 pub(super) struct Hierarchical;
 
+/// Marks a listing from `heliofs gateway`.
+#[derive(Clone, Copy)]
+pub(super) struct Gateway;
+
 /// The kind of a request, which determines what the store's response looks like.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Asked {
@@ -89,6 +93,9 @@ impl Asked {
         if matches!(self, Self::List) && text.contains("<ResourceType>") {
             head.extensions.insert(Hierarchical);
         }
+        if matches!(self, Self::List) && is_of_gateway(&head.headers) {
+            head.extensions.insert(Gateway);
+        }
         Ok(HttpResponse::from_parts(head, body.into()))
     }
 
@@ -130,6 +137,13 @@ impl Asked {
             _ => None,
         }
     }
+}
+
+/// The gateways of all releases send this Swift header with S3 responses too, with 16 hexadecimal
+/// digits. The IDs of Swift itself and of Ceph begin with `tx`.
+fn is_of_gateway(headers: &HeaderMap) -> bool {
+    let id = headers.get("x-trans-id");
+    id.is_some_and(|it| it.len() == 16 && it.as_bytes().iter().all(u8::is_ascii_hexdigit))
 }
 
 fn has_id(headers: &HeaderMap) -> bool {

@@ -15,7 +15,7 @@ use self::ordered::Pages;
 use super::backend::layout;
 use super::fault::Fault;
 use super::listing::From;
-use super::requests::{Client, Object, Put, Requests, boxed};
+use super::requests::{Client, Cursor, Object, Put, Requests, boxed};
 pub use super::requests::{Part, Upload};
 use super::s3::S3Place;
 use crate::metrics::Metrics;
@@ -163,6 +163,20 @@ impl PlainBucket {
                 object
             })
             .boxed()
+    }
+
+    /// Whether the server is a `heliofs gateway` of any release. It is not a stable API.
+    ///
+    /// Errors: `Denied` if the place may not be listed, `Unavailable`.
+    #[doc(hidden)]
+    pub async fn is_gateway(&self) -> Result<bool, StoreError> {
+        if self.service != "s3" {
+            return Ok(false);
+        }
+        // Only the headers matter, and a page with an unusable key would lose them.
+        let mut cursor = Cursor::new(&self.key(".heliofs-probe."), None);
+        let page = self.requests.page(&self.client, &mut cursor).await?;
+        Ok(page.is_of_gateway)
     }
 
     /// What lies under the key; `None` when nothing does.

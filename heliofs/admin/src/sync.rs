@@ -33,7 +33,7 @@ use self::checkpoint::{Checkpoint, State};
 use self::copy::{Copier, Done};
 use self::files::OF_THE_VOLUME;
 use self::filter::Filters;
-use self::overlap::{Ends, Unreadable};
+use self::overlap::{Cautions, Ends, Unreadable};
 use self::place::{Ignored, Listing, PIECE, Place, Role, Trouble};
 pub use self::plan::Rules;
 use self::plan::{Pair, Progress, Step, first};
@@ -234,6 +234,7 @@ pub struct Job {
     checkpoint: Option<Checkpoint>,
     /// The plan, if the source is a single object.
     single: Option<Plan>,
+    cautions: Cautions,
 }
 
 impl Job {
@@ -284,13 +285,12 @@ impl Job {
         if !options.dry_run && (destination.is_bucket() || !single) {
             destination.create(to, &options).await?;
         }
-        let single = if single {
-            ends.check_objects(&options, &filters).await?;
-            Some(single_plan(&source, &destination).await?)
+        let (cautions, single) = if single {
+            let cautions = ends.check_objects(&options, &filters).await?;
+            (cautions, Some(single_plan(&source, &destination).await?))
         } else {
-            ends.check_trees(&options, &filters, Unreadable::Fail)
-                .await?;
-            None
+            let checked = ends.check_trees(&options, &filters, Unreadable::Fail);
+            (checked.await?, None)
         };
         Ok(Self {
             options,
@@ -299,6 +299,7 @@ impl Job {
             filters,
             checkpoint,
             single,
+            cautions,
         })
     }
 
@@ -320,6 +321,7 @@ impl Job {
             filters,
             checkpoint,
             single,
+            cautions,
         } = self;
         let summary = Arc::new(Tally::new(&source, &destination, options.dry_run, progress));
         let resumed = checkpoint.as_ref().and_then(Checkpoint::done);
@@ -339,6 +341,7 @@ impl Job {
             destination,
             limit: RateLimit::new(options.bytes_per_second),
             check_new: options.check_new,
+            cautions,
             rules: options.rules.clone(),
         };
         let work = Work {
@@ -498,8 +501,11 @@ impl Work {
         let packs = copier.destination.volume().is_some();
         let is_mount_root = copier.destination.tree().is_some_and(Tree::is_mount_root);
         let is_reserved = |key: &str| {
-            let top = key.split_once('/').filter(|_| is_mount_root);
-            top.is_some_and(|(top, _)| OF_THE_VOLUME.contains(&top))
+            let below = copier.cautions.mount_roots.iter();
+            let keys = below.filter_map(|root| key.strip_prefix(root.as_str()));
+            keys.chain(is_mount_root.then_some(key))
+                .filter_map(|key| key.split_once('/'))
+                .any(|(top, _)| OF_THE_VOLUME.contains(&top))
         };
         let ended = loop {
             if !planning && running.is_empty() {

@@ -6,12 +6,14 @@ use crate::support::Ran;
 use crate::support::cluster::{HELIOFS, run};
 use crate::support::odd_s3::{Habit, OddS3};
 
-fn sync(from: &str, to: &str, flag: &str) -> Ran {
+fn sync(from: &str, to: &str, flags: &str) -> Ran {
     let mut command = Command::new(HELIOFS);
     for name in ["ACCESS_KEY", "SECRET_KEY", "ACCESS_KEY2", "SECRET_KEY2"] {
         command.env(format!("HELIOFS_{name}"), "key");
     }
-    run(command.args(["sync", from, to, flag, "--threads", "1"]))
+    run(command
+        .args(["sync", from, to, "--threads", "1"])
+        .args(flags.split(' ')))
 }
 
 fn store(habits: &[Habit], keys: &[&str]) -> OddS3 {
@@ -88,44 +90,68 @@ fn nothing_is_deleted_before_both_listings_are_complete() {
 }
 
 #[test]
-fn the_objects_of_a_volume_are_deleted_only_for_another_bucket_of_a_volume() {
-    let keys = ["from/a", "to/v/.heliofs-volume", "to/v/segment"];
-    let s3 = store(&[], &keys);
-    sync(&s3.url("from/"), &s3.url("to/"), "--delete-dst").failure(2, "--exclude /v/");
+fn the_objects_of_a_volume_are_deleted_only_if_its_marker_is_included_by_name() {
+    let s3 = store(&[], &["from/v/d/a", "to/v/d/newest"]);
+    // A replica bucket may lack the newest segments.
+    s3.put("from/v/.heliofs-volume", br#"{"uuid":"a-1-2"}"#);
+    s3.put("to/v/.heliofs-volume", br#"{"uuid":"a"}"#);
+    let keys = s3.keys("");
+    let copy = |path: &str, flags: &str| {
+        let [from, to] = ["from", "to"].map(|it| s3.url(&format!("{it}/{path}")));
+        sync(&from, &to, flags)
+    };
+    for flags in ["--delete-dst", "--delete-src", "--delete-dst --include=*"] {
+        copy("", flags).failure(2, "--exclude /v/");
+        copy("v/d/", flags).failure(2, "holds the objects");
+    }
     assert_eq!(s3.keys(""), keys);
-    s3.put("from/v/.heliofs-volume", br#"{"uuid":"a"}"#);
-    s3.put("to/v/.heliofs-volume", br#"{"uuid":"a-1-2"}"#);
-    sync(&s3.url("from/"), &s3.url("to/"), "--delete-dst").success();
-    assert_eq!(s3.keys("to/"), ["to/a", "to/v/.heliofs-volume"]);
-}
-
-#[test]
-fn a_marker_above_the_destination_protects_its_objects() {
-    let keys = ["from/v/d/a", "to/v/.heliofs-volume", "to/v/d/segment"];
-    let s3 = store(&[], &keys);
-    let (from, to) = (s3.url("from/v/d/"), s3.url("to/v/d/"));
-    sync(&from, &to, "--delete-dst").failure(2, "holds the objects");
-    assert_eq!(s3.keys(""), keys);
-    s3.put("to/v/.heliofs-volume", br#"{"uuid":"a-1-2"}"#);
-    s3.put("from/v/.heliofs-volume", br#"{"uuid":"b"}"#);
-    sync(&from, &to, "--delete-dst").failure(2, "holds the objects");
-    s3.put("from/v/.heliofs-volume", br#"{"uuid":"a"}"#);
-    sync(&from, &to, "--delete-dst").success();
+    copy("v/d/", "--delete-dst --include=.heliofs-volume").success();
     assert_eq!(s3.keys("to/"), ["to/v/.heliofs-volume", "to/v/d/a"]);
 }
 
 #[test]
-fn the_objects_of_a_volume_move_to_a_bucket_but_not_to_a_gateway_of_an_earlier_release() {
-    let keys = ["from/v/.heliofs-volume", "from/v/segment"];
+fn a_marker_that_cannot_be_read_protects_the_objects_that_may_be_a_volumes() {
+    let keys = [
+        "b/other/a",
+        "b/plain/old",
+        "b/v/.heliofs-backup/.log-0-0-1-1",
+        "b/v/2a/000000000000002a",
+    ];
     let s3 = store(&[], &keys);
     s3.gate(|request, _| {
-        (request.target.starts_with("/gateway/") && request.target.len() > 256)
-            .then_some((400, "a part of the key is longer than 255 bytes"))
+        let is_marker = request.target.ends_with("/.heliofs-volume");
+        is_marker.then_some((403, "AccessDenied"))
     });
-    sync(&s3.url("from/"), &s3.url("gateway/"), "--delete-src").failure(2, "holds the objects");
+    let other = s3.url("b/other/");
+    for path in ["b/v/2a/", "b/v/.heliofs-backup/"] {
+        sync(&other, &s3.url(path), "--delete-dst").failure(2, "holds the objects");
+        sync(&s3.url(path), &other, "--delete-src").failure(2, "holds the objects");
+    }
+    sync(&s3.url(keys[3]), &other, "--delete-src").failure(2, "holds the objects");
     assert_eq!(s3.keys(""), keys);
-    sync(&s3.url("from/"), &s3.url("to/"), "--delete-src").success();
-    assert_eq!(s3.keys(""), [keys[0], "to/v/segment"]);
+    sync(&other, &s3.url("b/plain/"), "--delete-dst").success();
+    assert_eq!(s3.keys("b/plain/"), ["b/plain/a"]);
+}
+
+#[test]
+fn a_gateway_of_an_earlier_release_may_show_any_volume_or_mirror() {
+    let keys = ["mirror/a", "source/a", "source/newest"];
+    let gateway = store(&[Habit::EarlierGateway], &keys);
+    let s3 = store(&[], &["b/v/.heliofs-volume", "b/v/segment", "plain/old"]);
+    let (mirror, source) = (gateway.url("mirror/"), gateway.url("source/"));
+    sync(&mirror, &source, "--delete-dst").failure(2, "cannot tell which volume");
+    let flags = "--delete-src --include=.heliofs-volume";
+    sync(&s3.url("b/"), &source, flags).failure(2, "cannot tell which volume");
+    assert_eq!(gateway.keys(""), keys);
+    sync(&mirror, &s3.url("plain/"), "--delete-dst").success();
+    sync(&s3.url("plain/"), &gateway.url("new/"), "--delete-src").success();
+    assert_eq!(gateway.keys("new/"), ["new/a"]);
+}
+
+#[test]
+fn a_fence_marker_is_not_deleted() {
+    let s3 = store(&[], &["from/a", "to/v/.heliofs-fence"]);
+    sync(&s3.url("from/"), &s3.url("to/"), "--delete-dst").failure(2, "--exclude /v/");
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub enum Habit {
     Expired(&'static str),
     /// Requests that begin so are denied.
     Forbids(&'static str),
+    /// Listings have the header of a heliofs gateway, but no location is served.
+    EarlierGateway,
     /// Listings are in descending order.
     Unordered,
     /// A proxy responds with this status and a web page to the next request that begins so.
@@ -417,10 +419,14 @@ impl State {
             )
         });
         let rows: String = rows.collect();
-        Answer::new(
+        let listing = Answer::new(
             200,
             format!("<ListBucketResult><IsTruncated>false</IsTruncated>{rows}</ListBucketResult>"),
-        )
+        );
+        if habits.contains(&Habit::EarlierGateway) {
+            return listing.header("x-trans-id", "0123456789ABCDEF");
+        }
+        listing
     }
 }
 

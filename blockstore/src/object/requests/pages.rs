@@ -15,7 +15,7 @@ use crate::StoreError;
 use crate::object::backend::Remote;
 use crate::object::fault::as_error;
 use crate::object::flow::Flow;
-use crate::object::foreign::Hierarchical;
+use crate::object::foreign::{Gateway, Hierarchical};
 use crate::object::s3::Signed;
 
 /// What a listing asks for, and how far it has come.
@@ -87,6 +87,7 @@ pub(in crate::object) struct Page {
     pub(in crate::object) unusable: Vec<String>,
     /// The store is an Azure account with a hierarchical namespace.
     pub(in crate::object) is_hierarchical: bool,
+    pub(in crate::object) is_of_gateway: bool,
     token: Option<String>,
 }
 
@@ -94,6 +95,7 @@ impl Page {
     fn new(listed: ListResult, token: Option<String>) -> Self {
         Self {
             is_hierarchical: listed.extensions.get::<Hierarchical>().is_some(),
+            is_of_gateway: listed.extensions.get::<Gateway>().is_some(),
             objects: listed.objects,
             directories: listed.common_prefixes.into_iter().collect(),
             unusable: Vec::new(),

@@ -42,9 +42,6 @@ pub struct Location {
     /// The path does not exist, and `ancestors` begins with the nearest directory that does.
     #[prost(bool, tag = "6")]
     pub is_missing: bool,
-    /// The directory of the access token, or 0. `ancestors` lacks those between it and the root.
-    #[prost(uint64, tag = "7")]
-    top: u64,
 }
 
 impl Location {
@@ -81,7 +78,6 @@ impl Location {
             is_mirror,
             ancestors,
             is_missing: false,
-            top: welcome.directory,
         })
     }
 
@@ -96,11 +92,6 @@ impl Location {
     /// Whether both are in the same volume of the same cluster.
     pub fn has_volume_of(&self, other: &Self) -> bool {
         self.origin == other.origin && (self.cluster, self.volume) == (other.cluster, other.volume)
-    }
-
-    /// Whether this may be one of the directories above `other` that its access token hides.
-    pub fn may_be_hidden_above(&self, other: &Self) -> bool {
-        self.origin == other.origin && other.top != 0 && !self.ancestors.contains(&other.top)
     }
 
     /// Whether `other` is this path or below it, in this volume or in any copy of it.

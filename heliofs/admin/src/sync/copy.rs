@@ -6,6 +6,7 @@ use blockstore::object::{PlainBucket, PlainObject, RateLimit};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 
+use super::overlap::Cautions;
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step};
 use super::tree::Tree;
@@ -51,6 +52,7 @@ pub(crate) struct Copier {
     pub(crate) limit: Option<RateLimit>,
     pub(crate) check_new: bool,
     pub(crate) rules: Rules,
+    pub(super) cautions: Cautions,
 }
 
 /// Where pieces of an object begin, and how long they are.
@@ -111,12 +113,27 @@ impl Copier {
                 let why = "DST leads to this same file, so it is the only copy";
                 return Err(Trouble::Failed(why.to_owned()));
             }
+            if self.cautions.distrusts_links {
+                self.check_links(&object.key, done.copied.is_some()).await?;
+            }
             if let Some(tree) = self.destination.tree().filter(|_| done.copied.is_none()) {
                 tree.flush(&object.key).await?;
             }
             done.deleted = u64::from(self.source.delete_copied(object).await?);
         }
         Ok(done)
+    }
+
+    /// Fails unless the destination has a file of its own. A gateway shows a link as its target.
+    async fn check_links(&self, key: &str, is_copied: bool) -> Result<(), Trouble> {
+        let why = match self.destination.tree() {
+            Some(tree) if tree.links_into_volume(key).await? => {
+                "a symbolic link in DST may lead to this same file"
+            }
+            None if !is_copied => "DST may be only a link to this file; add --force-update",
+            _ => return Ok(()),
+        };
+        Err(Trouble::Failed(why.to_owned()))
     }
 
     /// Whether both sides have the same bytes.

@@ -120,6 +120,14 @@ impl Files {
         }
     }
 
+    pub(super) fn is_link(&self, path: &Path) -> io::Result<bool> {
+        let Some(root) = self.volume() else {
+            return Ok(fs::symlink_metadata(path)?.is_symlink());
+        };
+        let attr = inode(root, parent(path))?.lookup(name(path))?;
+        Ok(Stat::in_volume(root, &attr.ok_or(io::ErrorKind::NotFound)?).is_symlink())
+    }
+
     /// Special files may have the type `Unknown`.
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<(OsString, FileType)>> {
         if let Some(root) = self.volume() {

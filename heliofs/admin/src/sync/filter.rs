@@ -72,6 +72,15 @@ impl Filters {
             .all(|(path, directory)| self.keeps_level(path, directory))
     }
 
+    /// Whether the marker at `key` is included by its name, and not merely by a wildcard.
+    pub(crate) fn names_marker(&self, key: &str) -> bool {
+        let names = |rule: &Rule| {
+            let mut texts = rule.patterns.iter().map(Pattern::as_str);
+            rule.include && rule.matches(key, false) && texts.any(|it| it.contains(MARKER_NAME))
+        };
+        self.keeps(key) && self.rules.iter().any(names)
+    }
+
     /// Whether a path stays, given that the directories above it do.
     pub(crate) fn keeps_level(&self, path: &str, directory: bool) -> bool {
         self.rules

@@ -5,23 +5,29 @@
 //! and searches the complete listing of the other end for them. If a directory has them, they may
 //! be an earlier copy, and a probe that is written to the destination decides.
 //!
-//! No probe reveals a mirror or a volume's own bucket, so each end is also asked for its volume.
+//! No probe reveals a mirror or a volume's own bucket, so each end is also asked what it shows and
+//! stores, and [`verdict`] decides.
 
 mod location;
+mod prefixes;
 mod survey;
-mod volumes;
+mod verdict;
+
+use std::path::PathBuf;
 
 use blockstore::object::PlainObject;
 use heliofs_sdk::internal::While;
 use heliofs_sdk::internal::units::random_hex;
 use heliofs_sdk::{Error, Result};
+use heliofs_vfs::fs::location::{Location, origin};
 
+use self::location::locate;
 pub(super) use self::survey::Unreadable;
 use self::survey::{Survey, Surveyor};
-use self::volumes::Volumes;
-use super::Options;
+use self::verdict::{Facts, Hazard, Owner, View};
 use super::filter::Filters;
-use super::place::Place;
+use super::place::{Place, Role};
+use super::{Options, Rules};
 
 /// The prefix of a probe's name.
 pub(super) const PROBE: &str = ".heliofs-probe.";
@@ -34,6 +40,15 @@ pub(super) struct Ends<'a> {
     pub(super) destination: &'a Place,
 }
 
+/// What the checks leave for the job to observe with each object.
+#[derive(Debug, Default)]
+pub(super) struct Cautions {
+    /// A symbolic link at the destination may lead to the source's file through another client.
+    pub(super) distrusts_links: bool,
+    /// The roots of volumes that are mounted below the destination, with a slash at the end.
+    pub(super) mount_roots: Vec<String>,
+}
+
 impl Ends<'_> {
     /// Fails if an overlap shows without a listing or a probe.
     pub(super) async fn check_addresses(&self, options: &Options, filters: &Filters) -> Result<()> {
@@ -41,27 +56,61 @@ impl Ends<'_> {
             source,
             destination,
         } = *self;
-        let rules = &options.rules;
-        let overlaps = match (source.volume(), destination.volume()) {
+        let facts = match (source.volume(), destination.volume()) {
             (None, None) => {
                 let (a, b) = (source.base(), destination.base());
-                source.server() == destination.server() && (a.starts_with(&b) || b.starts_with(&a))
+                let is_nested = a.starts_with(&b) || b.starts_with(&a);
+                if is_nested && source.server() == destination.server() {
+                    return Err(self.overlap());
+                }
+                return Ok(());
             }
-            (Some(_), Some(_)) => Volumes::of(self, rules, filters).await?.are_nested(),
-            (Some(volume), None) => {
-                // New objects beside those of the volume do no harm.
-                let below = rules.delete_dst.then_some(filters);
-                return volumes::check_bucket(volume, destination, below).await;
-            }
-            // The copy would create ever more objects to copy.
-            (None, Some(volume)) => {
-                return volumes::check_bucket(volume, source, Some(filters)).await;
+            (Some(_), Some(_)) => self.ask().await?,
+            (Some(volume), None) | (None, Some(volume)) => {
+                let (welcome, mut facts) = (volume.welcome(), <[Facts; 2]>::default());
+                for (end, place) in facts.iter_mut().zip([source, destination]) {
+                    if place.volume().is_some() {
+                        let mut location = Location::default();
+                        origin(&welcome).clone_into(&mut location.origin);
+                        end.views.push(View::Volume(location));
+                    } else {
+                        end.prefixes =
+                            Box::pin(prefixes::of_volume(place, &welcome, filters)).await?;
+                    }
+                }
+                facts
             }
         };
-        if overlaps {
-            return Err(self.overlap());
+        self.judge(&facts, &options.rules)
+    }
+
+    /// Asks the source and the destination what they show.
+    async fn ask(&self) -> Result<[Facts; 2]> {
+        let mut facts = <[Facts; 2]>::default();
+        for (end, place) in facts.iter_mut().zip([self.source, self.destination]) {
+            end.views.push(Box::pin(locate(place)).await?);
         }
-        Ok(())
+        Ok(facts)
+    }
+
+    fn judge(&self, [source, destination]: &[Facts; 2], rules: &Rules) -> Result<()> {
+        verdict::decide(source, destination, rules).map_err(|hazard| self.explain(&hazard))
+    }
+
+    fn cautions(&self, [source, destination]: &[Facts; 2], mounts: &[PathBuf]) -> Cautions {
+        let local = self.destination.tree();
+        let local = local.filter(|it| it.files().volume().is_none());
+        // A local link can lead into any mount.
+        let reach = local.map_or(&destination.views[0], |_| &View::Unknown);
+        let root = |path: &PathBuf| {
+            let key = path.strip_prefix(local?.root()).ok()?.display();
+            let is_root = local?.at(path.clone()).is_mount_root();
+            is_root.then(|| format!("{key}/"))
+        };
+        Cautions {
+            distrusts_links: source.views.iter().any(|it| it.may_share_volume(reach)),
+            mount_roots: mounts.iter().filter_map(root).collect(),
+        }
     }
 
     /// Fails if the sync would delete without proof: a listing is incomplete or out of order, the
@@ -71,39 +120,30 @@ impl Ends<'_> {
         options: &Options,
         filters: &Filters,
         unreadable: Unreadable,
-    ) -> Result<()> {
+    ) -> Result<Cautions> {
         let rules = &options.rules;
         if options.dry_run || !(rules.delete_src || rules.delete_dst) {
-            return Ok(());
-        }
-        let volumes = Volumes::of(self, rules, filters).await?;
-        if volumes.are_nested() {
-            return Err(self
-                .overlap()
-                .hint("SRC shows the volume of DST, or a mirror of it"));
+            return Ok(Cautions::default());
         }
         let surveyor = Surveyor {
             filters,
             unreadable,
         };
         for _ in 0..SEARCHES_MAX {
-            if Box::pin(self.search(options, &surveyor, &volumes)).await? {
-                return Ok(());
+            if let Some(cautions) = Box::pin(self.search(rules, &surveyor)).await? {
+                return Ok(cautions);
             }
         }
         let why = "files disappear too quickly to prove that SRC and DST are different places";
         Err(Error::new(why).hint("pause the program that deletes them, or exclude its files"))
     }
 
-    /// Returns `false` if the search has proved nothing, because the samples of an end are gone.
-    async fn search(
-        &self,
-        options: &Options,
-        surveyor: &Surveyor<'_>,
-        volumes: &Volumes<'_>,
-    ) -> Result<bool> {
-        let (source, destination) = (self.source, self.destination);
-        let rules = &options.rules;
+    /// Returns `None` if the search has proved nothing, because the samples of an end are gone.
+    async fn search(&self, rules: &Rules, surveyor: &Surveyor<'_>) -> Result<Option<Cautions>> {
+        let (source, destination, filters) = (self.source, self.destination, surveyor.filters);
+        let mut facts = self.ask().await?;
+        // The listings may take hours.
+        self.judge(&facts, rules)?;
         let of_source = surveyor.samples(source).await?;
         let of_destination = surveyor.samples(destination).await?;
         // A move into an empty part of the source loses nothing, but may move files twice. That is
@@ -128,49 +168,58 @@ impl Ends<'_> {
         let (in_source, in_destination) =
             futures::join!(search_source, surveyor.search(destination, &of_source));
         let (in_source, in_destination): (Survey, Survey) = (in_source?, in_destination?);
-        volumes
-            .check_prefixes(&in_source.markers, &in_destination.markers)
-            .await?;
+        let surveys = [(source, &in_source), (destination, &in_destination)];
+        for (end, (place, survey)) in facts.iter_mut().zip(surveys) {
+            for mount in &survey.mounts {
+                end.views.push(locate(&place.at(mount.clone())).await?);
+            }
+            end.prefixes = prefixes::above(place, survey.implied.as_deref(), filters).await?;
+            let listed = prefixes::listed(place, &survey.marked, filters).await?;
+            end.prefixes.extend(listed);
+        }
+        self.judge(&facts, rules)?;
+        let cautions = self.cautions(&facts, &in_destination.mounts);
         if of_source.is_empty() || in_destination.has_sample_at_top() {
-            self.check_mirror(volumes, "", "", &of_source).await?;
+            self.check_inodes(&facts, "", "", &of_source).await?;
             // `--delete-dst` finds nothing to delete if both ends are the same.
             if rules.delete_src {
                 self.probe("", "").await?;
             }
         }
         for path in in_destination.suspects(source, &of_source).await? {
-            self.check_mirror(volumes, "", &path, &of_source).await?;
+            self.check_inodes(&facts, "", &path, &of_source).await?;
             self.probe("", &path).await?;
         }
         for path in in_source.suspects(destination, &of_destination).await? {
-            self.check_mirror(volumes, &path, "", &of_destination)
+            self.check_inodes(&facts, &path, "", &of_destination)
                 .await?;
             self.probe(&path, "").await?;
         }
-        Ok(has_any(source, &of_source).await? && has_any(destination, &of_destination).await?)
+        let is_proof =
+            has_any(source, &of_source).await? && has_any(destination, &of_destination).await?;
+        Ok(is_proof.then_some(cautions))
     }
 
-    /// Fails if a directory of the source may mirror one of the destination although the locations
-    /// do not say so. A mirror would show a probe too late.
-    async fn check_mirror(
+    /// Fails if another FUSE file system, such as bindfs, passes on the files of the other end.
+    /// With a mirror in between, a probe would show too late.
+    async fn check_inodes(
         &self,
-        volumes: &Volumes<'_>,
+        facts: &[Facts; 2],
         in_source: &str,
         in_destination: &str,
         keys: &[String],
     ) -> Result<()> {
-        if in_source != in_destination && volumes.may_be_nested_mirror() {
-            let hint =
-                "SRC is a mirror; if the directories differ, use tokens for the whole volume";
-            return Err(self.overlap().hint(hint));
-        }
-        // Inode numbers reveal the mounts of earlier releases, and those below the destination.
-        let is_mirror = volumes.source_may_be_mirror();
-        let (true, Some(source), Some(destination)) =
-            (is_mirror, self.source.tree(), self.destination.tree())
+        let (Some(source), Some(destination)) = (self.source.tree(), self.destination.tree())
         else {
             return Ok(());
         };
+        let may_lag = match &facts[0].views[0] {
+            View::Volume(location) => location.is_mirror,
+            View::Plain | View::Unknown => source.is_on_fuse(),
+        };
+        if !may_lag {
+            return Ok(());
+        }
         for key in keys {
             let (ours, theirs) = (
                 format!("{in_source}{key}"),
@@ -178,25 +227,33 @@ impl Ends<'_> {
             );
             let names = source.shared_file(&ours, destination, &theirs).await;
             if names.while_(format_args!("compare {ours}"))? == Some(1) {
-                return Err(self
-                    .overlap()
-                    .hint("SRC shows the files of DST; remount a `mount --at` with this release"));
+                return Err(self.same_storage());
             }
         }
         Ok(())
     }
 
     /// Like [`Ends::check_trees`], for a single object.
-    pub(super) async fn check_objects(&self, options: &Options, filters: &Filters) -> Result<()> {
+    pub(super) async fn check_objects(
+        &self,
+        options: &Options,
+        filters: &Filters,
+    ) -> Result<Cautions> {
         if options.dry_run || !options.rules.delete_src {
-            return Ok(());
+            return Ok(Cautions::default());
         }
-        let volumes = Volumes::of(self, &options.rules, filters).await?;
-        Box::pin(volumes.check_prefixes(&[], &[])).await?;
+        let mut facts = self.ask().await?;
+        for (end, place) in facts.iter_mut().zip([self.source, self.destination]) {
+            let path = place.base();
+            let implied = prefixes::implied_by(&path);
+            end.prefixes = Box::pin(prefixes::above(place, implied, filters)).await?;
+        }
+        self.judge(&facts, &options.rules)?;
+        let cautions = self.cautions(&facts, &[]);
         if self.source.base().file_name() != self.destination.base().file_name()
             || self.destination.single().await?.is_none()
         {
-            return Ok(());
+            return Ok(cautions);
         }
         let (source, destination) = (&self.source.parent(), &self.destination.parent());
         Ends {
@@ -204,7 +261,8 @@ impl Ends<'_> {
             destination,
         }
         .probe("", "")
-        .await
+        .await?;
+        Ok(cautions)
     }
 
     /// Fails if a directory of the source and one of the destination are the same.
@@ -226,6 +284,47 @@ impl Ends<'_> {
         let seen = look.await;
         remove_probe(self.destination, key).await;
         seen
+    }
+
+    fn explain(&self, hazard: &Hazard<'_>) -> Error {
+        let shown = |role| match role {
+            Role::Source => self.source.shown(),
+            Role::Destination => self.destination.shown(),
+        };
+        let (role, prefix, what) = match *hazard {
+            Hazard::Nested => return self.same_storage(),
+            Hazard::Mirror(role) => {
+                let (mirror, other) = (shown(role), shown(role.other()));
+                let why = format!(
+                    "{mirror} may overlap {other}, because it shows a mirror of that volume"
+                );
+                return Error::usage(why).hint("use the source volume for both SRC and DST");
+            }
+            Hazard::Unknown(role) => {
+                let why = format!(
+                    "cannot tell which volume {} shows, so a deletion might lose data",
+                    shown(role)
+                );
+                return Error::usage(why).hint(
+                    "use a helio:// address, or upgrade the gateway or the mounts in that place",
+                );
+            }
+            Hazard::OwnObjects(role, prefix) => (role, prefix, "the volume at the other end"),
+            Hazard::Objects(role, prefix) => {
+                (role, prefix, "a volume, which the sync might damage")
+            }
+        };
+        let error = Error::usage(format!("{} holds the objects of {what}", shown(role)));
+        match prefix.directory.as_str() {
+            "" if prefix.owner == Owner::Denied => error.hint(
+                "their names say so; if they are only copies, use credentials that may look for \
+                 .heliofs-volume above them",
+            ),
+            "" => error.hint("choose a place outside the volume's prefix"),
+            directory => error.hint(format!(
+                "add --exclude /{directory}, or choose another place"
+            )),
+        }
     }
 
     fn same_storage(&self) -> Error {

@@ -43,6 +43,13 @@ impl Role {
         }
     }
 
+    pub(crate) fn other(self) -> Self {
+        match self {
+            Self::Source => Self::Destination,
+            Self::Destination => Self::Source,
+        }
+    }
+
     /// What flags and variables of its keys end with.
     pub(crate) fn suffix(self) -> &'static str {
         match self {

@@ -283,6 +283,20 @@ impl Tree {
             .await
     }
 
+    /// Whether one of the names in `key` is a symbolic link, and the file may be in a volume.
+    pub(crate) async fn links_into_volume(&self, key: &str) -> io::Result<bool> {
+        let (file, names) = (self.at(self.path(key)), key.split('/').count());
+        let check = move |files: &Files| {
+            for path in file.root.ancestors().take(names) {
+                if files.is_link(path)? {
+                    return Ok(files.volume().is_some() || file.is_on_fuse());
+                }
+            }
+            Ok(false)
+        };
+        self.files.run(check).await
+    }
+
     /// Opens a file.
     pub(crate) async fn open(&self, key: &str) -> io::Result<Reader> {
         let (tree, path) = (self.clone(), self.path(key));

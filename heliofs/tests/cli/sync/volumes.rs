@@ -305,21 +305,56 @@ fn a_mirror_overlaps_its_source_under_every_kind_of_address() {
     };
     for from in [text(&mounts[0].path), &gateways[0].url] {
         for to in [text(&mounts[1].path), &gateways[1].url, &url] {
-            for directory in ["", "d/"] {
-                copy(from, to, directory).failure(2, "or a mirror of it");
+            for directory in ["", "d/", "e/"] {
+                copy(from, to, directory).failure(2, "shows a mirror");
             }
         }
     }
-    for directory in ["e/", "new/"] {
-        copy(&gateways[0].url, &gateways[1].url, directory).success();
+    let [above_mirror, above_source] = mounts.each_ref().map(|it| text(it.path.parent().unwrap()));
+    for [from, to, flag] in [
+        [above_mirror, &url, "--delete-dst"],
+        [
+            &format!("{}/bucket/", gateways[0].url),
+            above_source,
+            "--delete-dst",
+        ],
+        [&url, text(&mounts[0].path), "--delete-src"],
+    ] {
+        sync_through(&source, gateways.each_ref(), &[from, to, flag]).failure(2, "shows a mirror");
     }
-    assert_eq!(
-        names(&source, &url),
-        ["bucket/d/a", "bucket/e/a", "bucket/new/a"]
-    );
+    assert_eq!(names(&source, &url), ["bucket/d/a", "bucket/e/b"]);
     for mount in mounts {
         mount.unmount();
     }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_move_keeps_a_file_to_which_another_client_shows_only_a_link() {
+    let (cluster, url) = volume(&[], &["bucket/d/a", "bucket/e/b"]);
+    let (mount, gateway) = (cluster.mount("vol"), Gateway::of(&cluster, "vol", &[]));
+    symlink("../d/a", mount.join("bucket/e/a")).unwrap();
+    let from = format!("{}/bucket/d/", gateway.url);
+    for to in [text(&mount.path), &url, &gateway.url] {
+        let to = format!("{to}/bucket/e/");
+        sync_through(&cluster, [&gateway; 2], &[&from, &to, "--delete-src"]).failure(1, "link");
+    }
+    assert_eq!(export(&cluster, &url, &[])["bucket/d/a"], b"bucket/d/a");
+    mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_deletion_keeps_the_trash_of_a_mount_below_the_destination() {
+    let (cluster, _) = volume(&["--trash-days", "1"], &["old"]);
+    let (mount, tree) = (cluster.mount("vol"), scratch());
+    write(tree.path(), "mnt/new", b"1");
+    let (from, to) = (text(tree.path()), text(mount.path.parent().unwrap()));
+    let arguments = [from, to, "--delete-dst", "--include=/mnt/", "--exclude=/*"];
+    for expected in [[1, 1, 0, 1], [1, 0, 1, 0]] {
+        assert_eq!(synced(&cluster, &arguments), expected);
+    }
+    mount.unmount();
 }
 
 #[test]

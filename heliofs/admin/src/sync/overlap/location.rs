@@ -1,27 +1,23 @@
 //! Asks an end which volume it shows, whether it is a `helio://` address, a mount or a gateway.
 
-use std::io;
+use std::{fs, io};
 
 use blockstore::Kind;
 use blockstore::object::PlainBucket;
-use bytes::Bytes;
 use heliofs_sdk::internal::While;
 use heliofs_sdk::{Error, Result};
 use heliofs_vfs::fs::location::{KEY, Location, XATTR};
+use rustix::fs::{major, minor};
 use rustix::io::Errno;
 
-use super::{probe_name, remove_probe};
+use super::verdict::View;
 use crate::sync::place::Place;
 use crate::sync::tree::{Tree, is_absent};
 
 /// The kernel's limit for the value of an extended attribute.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
-/// How the gateways of earlier releases reject a name of 256 bytes.
-const NAME_TOO_LONG: &str = "a part of the key is longer than 255 bytes";
-
-/// Returns `None` outside of volumes, and for a mount or gateway of an earlier release.
-pub(super) async fn locate(place: &Place) -> Result<Option<Location>> {
+pub(super) async fn locate(place: &Place) -> Result<View> {
     if let Some(bucket) = place.bucket() {
         return of_bucket(place, bucket).await;
     }
@@ -31,29 +27,38 @@ pub(super) async fn locate(place: &Place) -> Result<Option<Location>> {
     found.while_(format_args!("find {}", place.shown()))
 }
 
-async fn of_bucket(place: &Place, bucket: &PlainBucket) -> Result<Option<Location>> {
+async fn of_bucket(place: &Place, bucket: &PlainBucket) -> Result<View> {
     let (reserved, prefix) = (bucket.at(KEY), &bucket.place().prefix);
     let failure = |error| place.failure("access", &error);
     match reserved.head(prefix).await {
         Ok(Some(_)) => {}
-        Ok(None) => return Ok(None),
-        // A store's credentials may end at the prefix. Those of a gateway never do.
-        Err(error) if error.kind() == Kind::Denied => return Ok(None),
-        Err(error) => return Err(failure(error)),
+        // A store's credentials may end at the prefix.
+        Err(error) if error.kind() != Kind::Denied => return Err(failure(error)),
+        Ok(None) | Err(_) => {
+            return match bucket.is_gateway().await {
+                Ok(false) => Ok(View::Plain),
+                Ok(true) => Ok(View::Unknown),
+                // A gateway lets all of its keys list, while a single object needs no such right.
+                Err(error) if error.is_forbidden() => Ok(View::Plain),
+                Err(error) => Err(failure(error)),
+            };
+        }
     }
     let piece = reserved.get(prefix, None).await.map_err(failure)?;
-    Location::from_bytes(&piece.bytes).map(Some).ok_or_else(|| {
-        let (key, shown) = (reserved.key(prefix), place.shown());
-        Error::new(format!("the bucket of {shown} has an invalid {key}"))
-            .hint("rename that object, because its key is reserved for gateways")
-    })
+    Location::from_bytes(&piece.bytes)
+        .map(View::Volume)
+        .ok_or_else(|| {
+            let (key, shown) = (reserved.key(prefix), place.shown());
+            Error::new(format!("the bucket of {shown} has an invalid {key}"))
+                .hint("rename that object, because its key is reserved for gateways")
+        })
 }
 
-fn of_tree(tree: &Tree) -> io::Result<Option<Location>> {
+fn of_tree(tree: &Tree) -> io::Result<View> {
     let stat = match (tree.files().stat(tree.root()), tree.root().parent()) {
         (Err(error), Some(parent)) if is_absent(&error) => {
             let mut above = of_tree(&tree.at(parent.to_owned()))?;
-            if let Some(above) = &mut above {
+            if let View::Volume(above) = &mut above {
                 above.is_missing = true;
             }
             return Ok(above);
@@ -62,35 +67,47 @@ fn of_tree(tree: &Tree) -> io::Result<Option<Location>> {
     };
     if let Some(root) = tree.files().volume() {
         let value = root.at(stat.ino).xattr(XATTR.as_bytes())?;
-        return Ok(Location::from_bytes(&value));
+        return Ok(Location::from_bytes(&value).map_or(View::Unknown, View::Volume));
     }
     if !tree.is_on_fuse() {
-        return Ok(None);
+        return Ok(View::Plain);
     }
     let mut value = vec![0; XATTR_BYTES_MAX];
-    match rustix::fs::getxattr(tree.root(), XATTR, &mut value[..]) {
-        Ok(length) => Ok(Location::from_bytes(&value[..length])),
+    let location = match rustix::fs::getxattr(tree.root(), XATTR, &mut value[..]) {
+        Ok(length) => Location::from_bytes(&value[..length]),
         // File systems differ in how they reject a name that they do not know.
-        Err(Errno::NODATA | Errno::NOTSUP | Errno::INVAL | Errno::PERM | Errno::ACCESS) => Ok(None),
-        Err(errno) => Err(errno.into()),
+        Err(Errno::NODATA | Errno::NOTSUP | Errno::INVAL | Errno::PERM | Errno::ACCESS) => None,
+        Err(errno) => return Err(errno.into()),
+    };
+    Ok(location.map_or_else(|| of_silent_mount(stat.dev), View::Volume))
+}
+
+fn of_silent_mount(device: u64) -> View {
+    match fs::read("/proc/self/mountinfo") {
+        Ok(table) if is_foreign(&String::from_utf8_lossy(&table), device) => View::Plain,
+        _ => View::Unknown,
     }
 }
 
-/// Whether a destination without a location may be a mount or gateway of an earlier release.
-pub(super) async fn may_hide_volume(destination: &Place) -> Result<bool> {
-    let Some(bucket) = destination.bucket() else {
-        return Ok(destination.tree().is_some_and(Tree::is_on_fuse));
-    };
-    let key = format!("{:0<256}", probe_name());
-    match bucket.put(&key, Bytes::new()).await {
-        Ok(()) => {
-            remove_probe(destination, &key).await;
-            Ok(false)
-        }
-        Err(error) if matches!(error.kind(), Kind::Unavailable | Kind::Retry) => {
-            let hint = "try again, or add --include .heliofs-volume if DST is not a gateway";
-            Err(destination.failure("write to", &error).hint(hint))
-        }
-        Err(error) => Ok(error.to_string().contains(NAME_TOO_LONG)),
+/// Whether the mount table shows that `device` is not heliofs. Every release names the source of
+/// its mounts `heliofs:VOLUME`.
+fn is_foreign(table: &str, device: u64) -> bool {
+    let device = format!("{}:{}", major(device), minor(device));
+    let mut lines = table.lines();
+    let line = lines.find(|it| it.split(' ').nth(2) == Some(device.as_str()));
+    let source = line.and_then(|it| it.split_once(" - ")?.1.split(' ').nth(1));
+    source.is_some_and(|it| !it.starts_with("heliofs:"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_is_foreign_only_if_the_mount_table_says_so() {
+        let table = "40 1 0:50 / /old rw shared:1 - fuse.juicefs JuiceFS:old rw\n\
+                     41 1 0:51 / /new ro - fuse heliofs:new ro\n";
+        let found = [50, 51, 52].map(|it| is_foreign(table, rustix::fs::makedev(0, it)));
+        assert_eq!(found, [true, false, false]);
     }
 }

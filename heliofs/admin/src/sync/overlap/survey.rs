@@ -1,6 +1,7 @@
 //! Searches the complete listing of one end for sample objects of the other, and for volumes.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use blockstore::object::marker::MARKER_NAME;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -8,6 +9,7 @@ use heliofs_sdk::Result;
 use rustix::fs::FileType;
 use tokio::sync::mpsc;
 
+use super::prefixes::implied_by;
 use crate::sync::files::OF_THE_VOLUME;
 use crate::sync::filter::Filters;
 use crate::sync::place::{Place, unreadable};
@@ -33,8 +35,12 @@ pub(crate) enum Unreadable {
 pub(super) struct Survey {
     /// The directories that have samples of the other end, or may have them in an excluded part.
     found: BTreeMap<String, Samples>,
-    /// The keys of volume markers in directories that are not excluded.
-    pub(super) markers: Vec<String>,
+    /// The directories that have a volume's marker or its fence marker, and are not excluded.
+    pub(super) marked: Vec<String>,
+    /// The prefix above the end to which some of its objects belong, judging by their names.
+    pub(super) implied: Option<PathBuf>,
+    /// The paths at which the walk has entered another file system.
+    pub(super) mounts: Vec<PathBuf>,
 }
 
 impl Survey {
@@ -66,8 +72,9 @@ impl Survey {
         for name in key.split_inclusive('/') {
             let (directory, rest) = key.split_at(start);
             start += name.len();
-            if rest == MARKER_NAME && (directory.is_empty() || filters.keeps(directory)) {
-                self.markers.push(key.to_owned());
+            let is_marker = rest == MARKER_NAME || rest == mirror_sync::fence::NAME;
+            if is_marker && (directory.is_empty() || filters.keeps(directory)) {
+                self.marked.push(directory.to_owned());
             }
             for (index, sample) in samples.iter().enumerate() {
                 if sample == rest || (rest.ends_with('/') && sample.starts_with(rest)) {
@@ -84,10 +91,15 @@ pub(super) struct Surveyor<'a> {
 }
 
 /// A key of a listing. That of an excluded directory, which is not entered, ends with a slash.
+#[derive(Default)]
 struct Listed {
+    /// The entry has no key, and only reports this mount point.
+    mount: Option<PathBuf>,
     key: String,
     may_be_directory: bool,
     is_link: bool,
+    /// The path is not UTF-8, so the key does not lead to it.
+    is_lossy: bool,
 }
 
 impl Surveyor<'_> {
@@ -105,7 +117,7 @@ impl Surveyor<'_> {
             && let Some(listed) = listing.next().await.transpose()?
         {
             let key = listed.key;
-            if key.split('/').any(is_hidden) || !self.filters.keeps(&key) {
+            if listed.is_lossy || key.split('/').any(is_hidden) || !self.filters.keeps(&key) {
                 continue;
             }
             if listed.is_link {
@@ -127,8 +139,16 @@ impl Surveyor<'_> {
     /// Errors: the listing is incomplete or out of order.
     pub(super) async fn search(&self, place: &Place, samples: &[String]) -> Result<Survey> {
         let (mut listing, mut survey) = (self.list(place), Survey::default());
-        while let Some(listed) = listing.next().await {
-            survey.see(&listed?.key, samples, self.filters);
+        let base = place.base();
+        while let Some(listed) = listing.next().await.transpose()? {
+            survey.see(&listed.key, samples, self.filters);
+            if let Some(mount) = listed.mount {
+                survey.mounts.push(mount);
+            } else if let Some(prefix) = implied_by(&base.join(&listed.key))
+                && !prefix.starts_with(&base)
+            {
+                survey.implied = Some(prefix.to_owned());
+            }
         }
         Ok(survey)
     }
@@ -142,7 +162,7 @@ impl Surveyor<'_> {
                     key: object.key,
                     // A directory marker has lost the slash of its key.
                     may_be_directory: object.bytes == 0,
-                    is_link: false,
+                    ..Listed::default()
                 })
             });
             return listing.boxed();
@@ -163,26 +183,40 @@ fn walk(
     on_error: Unreadable,
     send: &mpsc::Sender<Result<Listed>>,
 ) -> Option<()> {
-    let mut pending = vec![String::new()];
-    while let Some(directory) = pending.pop() {
-        let path = tree.root().join(&directory);
-        let entries = match tree.files().list(&path) {
-            Ok(entries) => entries,
+    let files = tree.files();
+    let mut pending = vec![(String::new(), tree.root().to_owned(), None)];
+    while let Some((directory, path, outer)) = pending.pop() {
+        // The listing comes first, because it triggers an automount.
+        let listed = files.list(&path).and_then(|entries| {
+            let stat = files.volume().is_none().then(|| files.stat(&path));
+            Ok((entries, stat.transpose()?.map(|it| it.dev)))
+        });
+        let (entries, device) = match listed {
+            Ok(listed) => listed,
             Err(error) if is_absent(&error) || on_error == Unreadable::Skip => continue,
             Err(error) => return send.blocking_send(Err(unreadable(&path, &error))).ok(),
         };
+        if outer.is_some() && outer != device {
+            let mount = Listed {
+                mount: Some(path.clone()),
+                ..Listed::default()
+            };
+            send.blocking_send(Ok(mount)).ok()?;
+        }
         for (name, kind) in entries {
-            let (key, may_be_directory) = match (name.to_str(), kind) {
-                (Some(name), FileType::RegularFile | FileType::Symlink) => {
-                    (format!("{directory}{name}"), false)
-                }
-                (Some(name), FileType::Directory) => (format!("{directory}{name}/"), true),
+            // `--preserve` also deletes below names that are not UTF-8.
+            let (text, path) = (name.to_string_lossy(), path.join(&name));
+            let (key, may_be_directory) = match kind {
+                FileType::RegularFile | FileType::Symlink => (format!("{directory}{text}"), false),
+                FileType::Directory => (format!("{directory}{text}/"), true),
                 _ => continue,
             };
             if may_be_directory && filters.keeps(&key) {
-                pending.push(key);
+                pending.push((key, path, device));
             } else {
                 send.blocking_send(Ok(Listed {
+                    mount: None,
+                    is_lossy: !path.ends_with(&key),
                     is_link: kind == FileType::Symlink,
                     key,
                     may_be_directory,
