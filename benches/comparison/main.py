@@ -15,7 +15,7 @@ from pathlib import Path
 from . import programs, report, resident, sandbox, trial
 from .errors import Failure
 from .results import Results, Trial
-from .settings import BUILDS, USAGE, Settings, parse
+from .settings import BUILDS, JUICEFS, USAGE, Settings, parse
 
 # By default, both file systems stop caching when less than this part of the disk is free.
 FREE_SPACE_RATIO = 0.1
@@ -48,8 +48,7 @@ def main() -> int:
 def compare(settings: Settings) -> None:
     if os.geteuid() != 0:
         raise Failure("the benchmark creates namespaces and mounts; run it as root")
-    if missing := [tool for tool in ("unshare", "ip") if not shutil.which(tool)]:
-        raise Failure(f"{missing[0]} is missing; run `scripts/setup bench`")
+    check_tools(settings)
     results = Results(settings.conditions)
     plan = make_plan(settings, results)
     paths = {name: programs.provide(name, settings) for name in sorted({it for _, it in plan})}
@@ -62,7 +61,7 @@ def compare(settings: Settings) -> None:
             resident.keep(cleanup)
         for number, (group, system) in enumerate(plan, 1):
             print(f"==> {number} of {len(plan)}: {group} on {system}", file=sys.stderr)
-            if system in (*BUILDS, "juicefs"):
+            if system in (*BUILDS, *JUICEFS):
                 check_free_space(settings.scratch)
             started = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
             if samples := run_trial(group, system, paths[system], settings):
@@ -96,6 +95,17 @@ def make_plan(settings: Settings, results: Results) -> list[tuple[str, str]]:
     return plan
 
 
+def check_tools(settings: Settings) -> None:
+    tools, files = ["unshare", "ip"], []
+    if "programs" in settings.groups:
+        tools += ["git", "rsync", "sqlite3", "make", "cc", "ar"]
+        files.append(settings.wheel)
+    missing = [tool for tool in tools if not shutil.which(tool)]
+    missing += [str(file) for file in files if not file.exists()]
+    if missing:
+        raise Failure(f"{missing[0]} is missing; run `scripts/setup bench`")
+
+
 def check_free_space(scratch: Path) -> None:
     disk = shutil.disk_usage(scratch)
     needed = disk.total * FREE_SPACE_RATIO + CACHE_BYTES
@@ -112,6 +122,8 @@ def run_trial(
     """Returns the samples, or None after a failure."""
     with tempfile.TemporaryDirectory(prefix="heliofs-bench.", dir=settings.scratch) as name:
         directory = Path(name)
+        if group == "programs":
+            shutil.copy(settings.wheel, directory)
         if sandbox.run(trial.command(group, system, program, settings.conditions), directory) == 0:
             return dict(json.loads((directory / trial.SAMPLES_FILE).read_text()))
         kept = settings.cache / "failed" / f"{directory.name}.tar.gz"

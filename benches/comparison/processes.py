@@ -26,6 +26,11 @@ class Servers:
             )
         return self.running[name]
 
+    def wait(self, name: str) -> None:
+        """Waits for a process that was asked to end."""
+        if status := self.running.pop(name).wait(START_SECONDS_MAX):
+            raise Failure(f"{name} exited with status {status}")
+
     def check(self) -> None:
         for name, process in self.running.items():
             if (status := process.poll()) is not None:

@@ -6,19 +6,19 @@ import subprocess
 from pathlib import Path
 
 from .errors import Failure
-from .settings import REPOSITORY, Settings
+from .settings import BUILDS, JUICEFS, REPOSITORY, Settings
 
 
 def provide(system: str, settings: Settings) -> Path | None:
     """The program that mounts `system`, or None if it needs none."""
-    if system == "juicefs":
+    if system in JUICEFS:
         juicefs = settings.programs.get(system, settings.cache / "tools/juicefs/bin/juicefs")
         if not juicefs.exists() or not shutil.which("redis-server"):
             raise Failure("JuiceFS or Redis is missing; run `scripts/setup bench`")
         return juicefs
     if system in settings.programs:
         return settings.programs[system]
-    if system == "heliofs":
+    if system in BUILDS:
         return build("heliofs", "heliofs", settings.target)
     if system in ("null", "verifying", "streaming"):
         return build("heliofs-benches", "heliofs-load", settings.target)

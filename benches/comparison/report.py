@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from statistics import geometric_mean
 
 from .results import Results, machine
 from .rows import ROWS, Row
@@ -10,7 +11,9 @@ from .workloads import scale
 NAMES = {
     "heliofs": "heliofs",
     "other": "other",
+    "encrypted": "encrypted",
     "juicefs": "JuiceFS",
+    "tuned": "tuned JuiceFS",
     "null": "null FUSE",
     "verifying": "verifying FUSE",
     "streaming": "streaming FUSE",
@@ -26,6 +29,7 @@ def render(results: Results) -> str:
     parts = [
         comparison(results),
         limits(results),
+        programs(results),
         memory(results),
         growth(results),
         provenance(results),
@@ -91,6 +95,24 @@ def limits(results: Results) -> str:
     return table(["Limits", "System", "Seconds"], lines)
 
 
+def programs(results: Results) -> str:
+    trials = [trial for trial in results.trials if trial.group == "programs"]
+    if not trials:
+        return ""
+    # A trial has either all samples or none, so every mean covers the same programs.
+    labels = list(trials[0].samples)
+    systems = [system for system in NAMES if results.of(system, labels[0])]
+
+    def mean(system: str) -> str:
+        medians = (results.median(system, label) for label in labels)
+        seconds = geometric_mean(median for median in medians if median is not None)
+        return f"{seconds:,.3f}{mark(results, labels[0], system)}"
+
+    lines = [[label, *(value(results, system, label) for system in systems)] for label in labels]
+    lines.append(["Geometric mean", *map(mean, systems)])
+    return table(["Program", *(f"{NAMES[system]}, s" for system in systems)], lines)
+
+
 def memory(results: Results) -> str:
     measured = dict.fromkeys(
         (label, trial.system)
@@ -128,9 +150,10 @@ def provenance(results: Results) -> str:
     bucket = f"{it.get_ms:g} {it.put_ms:g} {it.mb_per_second:g}"
     volume = f"TRASH_DAYS={it.trash_days} ENCRYPT={it.encrypt:d}"
     memory = f"SETTLE={it.settle_seconds} RESIDENT={it.resident:d}"
+    sizes = f"NODES={it.nodes} PROGRAMS_SCALE={it.programs_scale}"
     lines = [
         f"- Machine: {machine()}.",
-        f'- Settings: `{volume} BUCKET="{bucket}" NODES={it.nodes} {memory}`.',
+        f'- Settings: `{volume} BUCKET="{bucket}" {sizes} {memory}`.',
     ]
     for system in present(results, NAMES):
         for is_saved in (False, True):

@@ -13,7 +13,7 @@ from .errors import Failure
 from .settings import BUILDS, Conditions
 
 # Raise this when a workload changes, so that older files are no longer merged.
-FORMAT = 4
+FORMAT = 5
 
 
 @dataclass

@@ -54,5 +54,9 @@ ROWS = (
     Row("names", "rm -r of a directory with a quota", 5),
     Row("far", "far: grep -r of 200 files, cold"),
     Row("far", "far: grep -r of 200 files, warm", 20),
+    Row("far", "100 ms: grep -r of 100 files, cold"),
+    Row("far", "100 ms: chmod -R of 100 files, cold"),
+    Row("far", "100 ms: rm -r of 100 files, cold"),
+    Row("far", "100 ms: writer's rm -r of 50 files just read"),
     Row("waiting", "1,000 creates that wait for their commit"),
 )

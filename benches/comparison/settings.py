@@ -13,7 +13,8 @@ USAGE = """\
 Usage: [SETTING=VALUE]... benches/compare [GROUP]...
        make bench [SETTING=VALUE]... [ONLY="GROUP..."]
 
-Groups: large, dataset, tree, names and far run by default. Others: memory, scale and waiting.
+Groups: large, dataset, tree, names, far and programs run by default.
+Other groups: memory, scale and waiting.
 
 ROUNDS=1              Trials of each group on each system. The tables show medians.
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
@@ -22,7 +23,8 @@ BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per c
 NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
 SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
 RESIDENT=0            1 keeps a virtual machine from returning its free memory to the host.
-SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, null, verifying, streaming, local.
+SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, juicefs, tuned, null, verifying,
+                      streaming, local. Only the group programs has encrypted and tuned.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
 JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
@@ -31,10 +33,12 @@ OUT=FILE              Write every sample to this JSON file.
 SAVED=FILE            Take JuiceFS and the limits from an earlier OUT. The tables mark these figures.
 SCALE_MIB=256         The smaller file size of the group scale.
 SCALE_FILES=4000      The smaller file count of the group scale.
+PROGRAMS_SCALE=1      Multiplies the files and transactions of the group programs.
 HELIOFS_SCRATCH=DIR   The directory for logs and caches, which should be on a disk [default: TMPDIR].
 """
 
-COMPARED = ("large", "dataset", "tree", "names", "far")
+SYNTHETIC = ("large", "dataset", "tree", "names", "far")
+COMPARED = (*SYNTHETIC, "programs")
 GROUPS = (*COMPARED, "memory", "scale", "waiting")
 
 # The groups that each system can run, in the order in which the systems take turns.
@@ -42,24 +46,32 @@ SYSTEMS = {
     "juicefs": GROUPS,
     "heliofs": GROUPS,
     "other": GROUPS,
-    "null": COMPARED,
+    "encrypted": ("programs",),
+    "tuned": ("programs",),
+    "null": SYNTHETIC,
     "verifying": ("large",),
     "streaming": ("large", "dataset"),
-    "local": ("names",),
+    "local": ("names", "programs"),
 }
-BUILDS = ("heliofs", "other")
+BUILDS = ("heliofs", "other", "encrypted")
+JUICEFS = ("juicefs", "tuned")
 NODES_MAX = 5
 
 PROGRAM_VARIABLES = {
     "heliofs": "HELIOFS",
     "other": "OTHER",
+    "encrypted": "HELIOFS",
     "juicefs": "JUICEFS",
+    "tuned": "JUICEFS",
     "null": "HELIOFS_LOAD",
     "verifying": "HELIOFS_LOAD",
     "streaming": "HELIOFS_LOAD",
 }
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+
+# What pip installs in the group programs. `scripts/setup bench` downloads it.
+WHEEL = "setuptools-66.1.1-py3-none-any.whl"
 
 
 @dataclass(frozen=True)
@@ -76,6 +88,7 @@ class Conditions:
     encrypt: bool
     settle_seconds: int
     resident: bool
+    programs_scale: int
 
 
 @dataclass(frozen=True)
@@ -92,6 +105,10 @@ class Settings:
     scratch: Path
     cache: Path
     target: Path
+
+    @property
+    def wheel(self) -> Path:
+        return self.cache / "tools/setuptools-wheel" / WHEEL
 
     def systems_for(self, group: str) -> list[str]:
         default = SYSTEMS if group in COMPARED else BUILDS
@@ -128,6 +145,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             switch("ENCRYPT"),
             number("SETTLE", 0, 0),
             switch("RESIDENT"),
+            number("PROGRAMS_SCALE", 1, 1),
         ),
         programs={
             system: program(variable, given[variable])

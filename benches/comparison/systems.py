@@ -1,6 +1,7 @@
 """Starts each system in the current directory, mounts it, and measures workloads on it."""
 
 import http.client
+import itertools
 import json
 import os
 import subprocess
@@ -23,9 +24,11 @@ T = TypeVar("T")
 BUCKET_PORT = 24000
 NODE_PORTS = {node: 24010 + node for node in range(1, NODES_MAX + 1)}
 META_PORT = 24004
-RELAY_PORT = 24005
 
 FAR_ROUND_TRIP_MS = 20
+REGION_ROUND_TRIP_MS = 100
+# Where the group far reaches its metadata server, by round-trip time.
+FAR_PORTS = {0: META_PORT, FAR_ROUND_TRIP_MS: 24005, REGION_ROUND_TRIP_MS: 24006}
 
 PASSPHRASE = "a passphrase for this benchmark"
 
@@ -49,6 +52,7 @@ class System:
         self.servers = Servers()
         # The process that serves each mount point.
         self.mounts: dict[Path, int] = {}
+        self.mount_numbers = itertools.count(1)
         self.samples: dict[str, dict[str, float]] = {}
 
     def start(self) -> None:
@@ -56,16 +60,22 @@ class System:
         self.start_module("bucket", BUCKET_PORT, *timing)
         self.servers.retry(bucket_counters)
 
-    def start_module(self, name: str, *arguments: object) -> None:
-        self.servers.start(name, sys.executable, "-m", f"{__package__}.servers.{name}", *arguments)
+    def start_module(self, name: str, port: int, *arguments: object) -> None:
+        module = f"{__package__}.servers.{name}"
+        self.servers.start(f"{name}-{port}", sys.executable, "-m", module, port, *arguments)
 
     def mount(self, *options: str) -> Path:
         """Returns a new mount of the volume, with empty caches."""
-        point = Path(f"mount-{len(self.mounts) + 1}").absolute()
+        point = Path(f"mount-{next(self.mount_numbers)}").absolute()
         point.mkdir()
         self.mounts[point] = self.serve(point, options)
         self.servers.retry(lambda: run("mountpoint", "-q", point))
         return point
+
+    def unmount(self, point: Path) -> None:
+        run("umount", point)
+        self.servers.wait(point.name)
+        del self.mounts[point]
 
     def serve(self, point: Path, options: tuple[str, ...]) -> int:
         """Starts to mount the volume, and returns the process that serves it."""
@@ -113,15 +123,25 @@ class System:
 class Distributed(System):
     """What heliofs and JuiceFS have in common, so that both get the same treatment."""
 
+    always_encrypts = False
+    # How new mounts and commands reach the metadata.
+    url: str
+
     def start(self) -> None:
         os.environ.update(ENVIRONMENT)
         super().start()
         if self.group == "far":
-            self.start_module("relay", RELAY_PORT, META_PORT, FAR_ROUND_TRIP_MS)
+            for round_trip_ms in (FAR_ROUND_TRIP_MS, REGION_ROUND_TRIP_MS):
+                self.start_module("relay", FAR_PORTS[round_trip_ms], META_PORT, round_trip_ms)
         bucket = ["--storage", "s3", "--bucket", f"http://127.0.0.1:{BUCKET_PORT}/bench"]
         trash = ["--trash-days", str(self.conditions.trash_days)]
-        encryption = self.prepare_encryption() if self.conditions.encrypt else []
+        encrypts = self.always_encrypts or self.conditions.encrypt
+        encryption = self.prepare_encryption() if encrypts else []
         self.create_volume([*bucket, *trash, *encryption])
+
+    def set_distance(self, round_trip_ms: int) -> None:
+        """Chooses how far later mounts are from the only metadata server."""
+        raise NotImplementedError
 
     def prepare_encryption(self) -> list[str]:
         """Provides a secret to all later commands, and returns the flags of `format`."""
@@ -145,14 +165,19 @@ class Distributed(System):
 class Heliofs(Distributed):
     waiting_options = ("--dir-sync",)
 
+    def set_distance(self, round_trip_ms: int) -> None:
+        self.url = f"helio://127.0.0.1:{FAR_PORTS[round_trip_ms]}"
+
     def prepare_encryption(self) -> list[str]:
         os.environ["HELIOFS_PASSPHRASE"] = PASSPHRASE
         return ["--encrypt"]
 
     def create_volume(self, flags: list[str]) -> None:
         if self.group == "far":
-            self.url = f"helio://127.0.0.1:{RELAY_PORT}"
-            self.start_node(1, META_PORT, "--init", "--advertise", f"127.0.0.1:{RELAY_PORT}")
+            self.set_distance(FAR_ROUND_TRIP_MS)
+            # A mount that reconnects may use this address, which must not bring it nearer.
+            farthest = f"127.0.0.1:{FAR_PORTS[REGION_ROUND_TRIP_MS]}"
+            self.start_node(1, META_PORT, "--init", "--advertise", farthest)
         else:
             nodes = range(1, self.conditions.nodes + 1)
             self.url = "helio://" + ",".join(f"127.0.0.1:{NODE_PORTS[node]}" for node in nodes)
@@ -178,7 +203,14 @@ class Heliofs(Distributed):
         run(self.program, "quota", "set", mount / name, "--capacity", "100G")
 
 
+class Encrypted(Heliofs):
+    always_encrypts = True
+
+
 class JuiceFS(Distributed):
+    def set_distance(self, round_trip_ms: int) -> None:
+        self.url = f"redis://127.0.0.1:{FAR_PORTS[round_trip_ms]}/1"
+
     def prepare_encryption(self) -> list[str]:
         os.environ["JFS_RSA_PASSPHRASE"] = PASSPHRASE
         protection = ("-aes256", "-passout", "env:JFS_RSA_PASSPHRASE")
@@ -186,7 +218,7 @@ class JuiceFS(Distributed):
         return ["--encrypt-rsa-key", "key.pem"]
 
     def create_volume(self, flags: list[str]) -> None:
-        self.url = f"redis://127.0.0.1:{RELAY_PORT if self.group == 'far' else META_PORT}/1"
+        self.set_distance(FAR_ROUND_TRIP_MS if self.group == "far" else 0)
         place = ("--bind", "127.0.0.1", "--port", META_PORT, "--dir", Path.cwd())
         durable = ("--appendonly", "yes", "--appendfsync", "always")
         self.servers.start("redis", "redis-server", *place, *durable)
@@ -198,6 +230,25 @@ class JuiceFS(Distributed):
 
     def set_quota(self, mount: Path, name: str) -> None:
         run(self.program, "quota", "set", self.url, "--path", f"/{name}", "--capacity", 100)
+
+
+class Tuned(JuiceFS):
+    """JuiceFS with options that give up close-to-open consistency and make fsync local."""
+
+    CACHES = ("open", "attr", "entry", "dir-entry", "negative-entry")
+
+    def mount_arguments(self) -> list[str]:
+        caches = [f"--{name}-cache=60" for name in self.CACHES]
+        return ["--writeback", *caches, *super().mount_arguments()]
+
+    def pause(self) -> None:
+        super().pause()
+        # Another mount cannot read data that is only staged.
+        self.servers.retry(lambda: expect("the list of staged blocks", self.staged(), []))
+
+    def staged(self) -> list[str]:
+        tops = Path.cwd().glob("*.cache/*/rawstaging")
+        return [name for top in tops for _, _, names in os.walk(top) for name in names]
 
 
 class Null(System):
@@ -283,11 +334,16 @@ class Local(System):
         directory.mkdir(exist_ok=True)
         return directory
 
+    def unmount(self, point: Path) -> None:
+        """Nothing is mounted."""
+
 
 BY_NAME: dict[str, type[System]] = {
     "heliofs": Heliofs,
     "other": Heliofs,
+    "encrypted": Encrypted,
     "juicefs": JuiceFS,
+    "tuned": Tuned,
     "null": Null,
     "verifying": Verifying,
     "streaming": Streaming,
