@@ -59,8 +59,8 @@ impl RsaKey {
                 let opened = encrypted
                     .decrypt(passphrase.0.as_bytes())
                     .map_err(|error| StoreError::Denied {
-                        operation: "open the RSA key",
-                        key: String::new(),
+                        operation: "access to the RSA key in",
+                        key: "ENCRYPTED PRIVATE KEY".to_owned(),
                         detail: format!("its passphrase is wrong ({error})"),
                     })?;
                 Self::from_pkcs8(opened.as_bytes())
