@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 /// names of a directory, so recalling ahead seldom pays for nearby readers.
 const WAITED_MIN: Duration = Duration::from_millis(250);
 
+/// A shorter wait is for a nearby reader and does not count, however long the run is.
+const WAIT_MIN: Duration = Duration::from_millis(10);
+
 /// One wait counts for at most this, so that a single slow return is not enough.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
@@ -69,6 +72,11 @@ impl Removals {
             *run = new();
         }
         run.last = now;
+        // A silent reader never returns its lease.
+        let overdue = run.awaited.take_if(|(_, since)| now >= *since + WAIT_MAX);
+        if overdue.is_some() {
+            run.waited += WAIT_MAX;
+        }
         run.awaited.get_or_insert((ino, now));
         if run.waited < WAITED_MIN {
             return Vec::new();
@@ -84,7 +92,9 @@ impl Removals {
     /// All leases of `ino` are back.
     pub(crate) fn returned(&mut self, ino: u64, now: Instant) {
         for run in self.runs.values_mut() {
-            if let Some((_, since)) = run.awaited.take_if(|(awaited, _)| *awaited == ino) {
+            if let Some((_, since)) = run.awaited.take_if(|(awaited, _)| *awaited == ino)
+                && now >= since + WAIT_MIN
+            {
                 run.waited += now.saturating_duration_since(since).min(WAIT_MAX);
             }
         }
@@ -130,9 +140,24 @@ mod tests {
     }
 
     #[test]
+    fn a_lease_that_expires_counts_as_one_long_wait() {
+        let mut state = leased();
+        assert!(state.0.removed(9, 100, state.1).is_empty());
+        state.0.recalled(100);
+        state.1 += 12 * FAR;
+        for ino in 101..103 {
+            assert!(remove(&mut state, ino, FAR).is_empty());
+        }
+        assert_eq!(remove(&mut state, 103, FAR), Vec::from_iter(104..168));
+    }
+
+    #[test]
     fn nearby_readers_keep_their_leases() {
         let mut state = leased();
-        for ino in 100..205 {
+        for ino in 205..1100 {
+            state.0.leased(2, ino, state.1);
+        }
+        for ino in 100..1100 {
             assert!(remove(&mut state, ino, FAR / 100).is_empty());
         }
         assert!(state.0.files.is_empty() && state.0.by_directory.is_empty());
