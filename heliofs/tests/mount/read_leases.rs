@@ -220,16 +220,25 @@ fn small_files_in_segments_of_their_own_are_fetched_before_they_are_opened() {
     for file in 0..FILES {
         fs::write(writer.join(format!("d/{file}")), content(file)).unwrap();
     }
+    fs::write(writer.join("note"), "inline").unwrap();
 
-    let monitor = Monitor::on_free_port();
-    let reader = Mount::of(&cluster, "vol", &monitor.flags());
-    // Nothing is read yet, so there is no read-ahead within a file.
-    for entry in fs::read_dir(reader.join("d")).unwrap() {
-        File::open(entry.unwrap().path()).unwrap();
-    }
-    wait_for("a prefetch", Duration::from_secs(60), || {
+    let prefetching_mount = |reads: bool| {
+        let monitor = Monitor::on_free_port();
+        let reader = Mount::of(&cluster, "vol", &monitor.flags());
+        if reads {
+            // It has no segment, so read-ahead within the file prefetches nothing.
+            assert_eq!(text(&reader.join("note")), "inline");
+        }
+        for entry in fs::read_dir(reader.join("d")).unwrap() {
+            File::open(entry.unwrap().path()).unwrap();
+        }
         let ahead = monitor.value("heliofs_blockstore_prefetched_bytes_total");
-        (ahead.unwrap() > 0.0).then_some(())
+        (ahead.unwrap() > 0.0).then_some(reader)
+    };
+    assert!(prefetching_mount(false).is_none(), "it only opens files");
+    // A mount opens nothing ahead while a stall has let its session lease lapse.
+    let reader = wait_for("a prefetch", Duration::from_secs(120), || {
+        prefetching_mount(true)
     });
     fs::write(writer.join("d/15"), "rewritten").unwrap();
     assert_eq!(text(&reader.join("d/15")), "rewritten");

@@ -179,10 +179,12 @@ impl SessionStream {
         self.outbox.confirmed(&frame.confirmed);
         let accepting = BTreeSet::from_iter(frame.accepts_unflushed);
         let leasing = BTreeSet::from_iter(frame.wants_read_lease);
+        let speculative = BTreeSet::from_iter(frame.speculative);
         for request in frame.requests {
             let wishes = Wishes {
                 accepts_unflushed: accepting.contains(&request.id),
                 wants_read_lease: leasing.contains(&request.id),
+                speculative: speculative.contains(&request.id),
                 within_lease: frame.within_lease,
             };
             backlog.push_back((request, wishes));

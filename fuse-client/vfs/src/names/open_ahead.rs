@@ -53,6 +53,7 @@ impl Names {
 
     /// Whether the file has neither a read lease nor a write delegation. When another mount gets
     /// the delegation of a file or directory, its attributes leave the cache until that has ended.
+    /// The leader declines a request that crosses the grant.
     fn may_open_ahead(&self, session: &Session, ino: u64) -> bool {
         let undelegated = |ino| {
             let cached = self.cx.coherence.cache.attr(ino);
@@ -71,7 +72,7 @@ impl Names {
             async move {
                 let leased = session.lease_file(Ino(ino), extents_max).await;
                 drop(done);
-                // The program meets the same error if it opens the file.
+                // Without a lease, an open of the file sends its own request.
                 leased
                     .inspect_err(|error| tracing::debug!(ino, %error, "cannot open a file ahead"))
                     .ok()
@@ -79,9 +80,13 @@ impl Names {
         };
         let leases: Vec<_> = batch.into_iter().map(lease).collect();
         let reader = self.data.reader.clone();
+        // A program that only opens files needs none of their data.
+        let is_reading = reader.take_has_read();
         self.cx.spawn_until_stop(async move {
             let files = join_all(leases).await;
-            reader.prefetch_small_files(files.iter().flatten());
+            if is_reading {
+                reader.prefetch_small_files(files.iter().flatten());
+            }
         });
     }
 }

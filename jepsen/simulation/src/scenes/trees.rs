@@ -83,7 +83,9 @@ pub(super) async fn opened_ahead(a: &Mount, b: &Mount) -> FsResult<()> {
     for file in 0..3 {
         read(a, place, file, b"old").await?;
     }
-    pause(300..301).await;
+    // The mount would send this if it had not heard of the delegation yet.
+    let crossing = a.fs.session().lease_file(Ino(inos[6]), 1).await;
+    pause(200..201).await;
     let lacks_lease = |file: usize| a.fs.session().lacks_read_lease(Ino(inos[file]));
     if [3, 4, 5, 7].into_iter().any(lacks_lease) {
         broken("leases", "the next files are not opened ahead");
@@ -91,7 +93,12 @@ pub(super) async fn opened_ahead(a: &Mount, b: &Mount) -> FsResult<()> {
     if was_delegated && !is_delegated() {
         broken("leases", "opening ahead recalls a write delegation");
     }
+    if was_delegated && (crossing.is_ok() || !lacks_lease(6)) {
+        broken("leases", "a delegated file is opened ahead");
+    }
     written.close().await?;
+    save(b, place, "6", b"new").await?;
+    read(a, place, 6, b"new").await?;
 
     save(b, place, "3", b"new").await?;
     read(a, place, 3, b"new").await?;

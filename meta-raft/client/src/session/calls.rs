@@ -493,7 +493,8 @@ impl Session {
         expect_body!(self.read(body).await?, Extents, "get_extents")
     }
 
-    /// Reads a file's first extents and asks for its read lease, without opening it.
+    /// Reads a file's first extents and asks for its read lease, without opening it. Fails with
+    /// `Busy` if another session's write delegation covers the file.
     #[doc(hidden)]
     pub async fn lease_file(
         &self,
@@ -506,7 +507,7 @@ impl Session {
             length: u64::MAX,
             extents_max,
         });
-        let response = settle(self.call_with(body, Wish::ReadLease).await?)?;
+        let response = settle(self.call_with(body, Wish::SpeculativeLease).await?)?;
         Ok(expect_body!(response, Extents, "get_extents")?.0)
     }
 

@@ -60,6 +60,8 @@ enum Phase {
 pub(super) enum Wish {
     Nothing,
     ReadLease,
+    /// A read lease, unless the leader would have to recall a write delegation.
+    SpeculativeLease,
 }
 
 /// An unanswered request.

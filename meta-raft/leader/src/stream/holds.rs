@@ -266,6 +266,16 @@ impl<V: View> Look<'_, V> {
                 let holds = self.holds(*ino)?.into_iter().flatten();
                 held.extend(holds.take_while(is_others));
             }
+            if read.wishes.speculative {
+                let mut soft = self.wanted.volume.soft();
+                held.retain(|hold| !soft.has_ended(*hold, self.at));
+                if !held.is_empty() || inos.iter().any(|(ino, _)| soft.has_earlier_lease(*ino)) {
+                    answer.response.set_error(v1::FsError::Busy);
+                    answer.response.body = None;
+                    answer.told.clear();
+                    return Ok(recalled);
+                }
+            }
             for hold in held {
                 if read.wishes.accepts_unflushed && self.is_file(hold.ino)? {
                     recalled.extend(self.wanted.query_attr(hold, self.at, answer));

@@ -93,6 +93,7 @@ pub(super) struct Read {
 pub(super) struct Wishes {
     pub accepts_unflushed: bool,
     pub wants_read_lease: bool,
+    pub speculative: bool,
     pub within_lease: bool,
 }
 

@@ -1,9 +1,9 @@
 //! Connects read-ahead, within a file and across small files, to their extents and to the segment store.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use blockstore::FrameRange;
 use futures::future::poll_immediate;
@@ -16,11 +16,20 @@ use crate::data::handle::FileHandle;
 /// A larger file is not fetched before it is opened, because the program may want little of it.
 const SMALL_FILE_BYTES: u64 = 128 << 10;
 
-/// With this many files in a segment, reads need fewer requests than prefetching would, because
-/// each read brings its neighbours along.
-const PACKED_FILES: usize = 4;
+/// The frames that share their segment with no other. Reads of packed files need fewer requests
+/// than prefetching would, because each read brings its neighbours along.
+fn unpacked(frames: &[FrameRange]) -> Vec<FrameRange> {
+    let count = |segment| frames.iter().filter(|it| it.segment == segment).count();
+    let alone = frames.iter().filter(|it| count(it.segment) == 1);
+    alone.copied().collect()
+}
 
 impl Reader {
+    /// Whether any file was read since the last call.
+    pub(crate) fn take_has_read(&self) -> bool {
+        self.has_read.swap(false, Ordering::Relaxed)
+    }
+
     /// Prefetches the small ones among files that are about to be opened, unless they are packed.
     pub(crate) fn prefetch_small_files<'a>(&self, files: impl Iterator<Item = &'a v1::ExtentPage>) {
         let bytes_max = SMALL_FILE_BYTES.min(self.cx.options.read_ahead_bytes_max);
@@ -28,14 +37,12 @@ impl Reader {
             .filter(|it| it.elsewhere.is_empty() && it.attr.is_some_and(|it| it.size <= bytes_max))
             .filter_map(|it| FrameRange::of_extent(it.extents.first()?, 0..bytes_max))
             .collect();
-        let segments: BTreeSet<_> = frames.iter().map(|it| it.segment).collect();
-        if frames.len() < PACKED_FILES * segments.len() {
-            self.storage.store().prefetch(frames);
-        }
+        self.storage.store().prefetch(unpacked(&frames));
     }
 
     /// Prefetches ahead of a read of `range`, in a file of `size` bytes.
     pub(super) fn read_ahead(self: &Arc<Self>, file: &FileHandle, range: &Range<u64>, size: u64) {
+        self.has_read.store(true, Ordering::Relaxed);
         let locate = |ahead: Range<u64>| {
             let state = file.inode.lock();
             let Some(content) = &state.content else {
@@ -81,5 +88,25 @@ impl Reader {
                 .note_wait(&mut file.read_ahead.lock(), offset, &frame);
         }
         read.await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blockstore::FrameNumber;
+    use heliofs_proto::ids::SegmentId;
+
+    use super::*;
+
+    #[test]
+    fn only_files_that_are_alone_in_their_segments_are_prefetched() {
+        let frame = |segment| FrameRange {
+            segment: SegmentId(segment),
+            frame: FrameNumber(0),
+            offset: 0,
+            length: 1,
+        };
+        let batch = [1, 1, 2, 1, 1, 3, 4, 3].map(frame);
+        assert_eq!(unpacked(&batch), [2, 4].map(frame));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use blockstore::{FrameRange, Kind, StoreError};
 use bytes::{Bytes, BytesMut};
@@ -85,6 +86,7 @@ pub(crate) struct Reader {
     pub(super) cx: Arc<Context>,
     outbox: Arc<Outbox>,
     pub(super) storage: Arc<Storage>,
+    pub(super) has_read: AtomicBool,
 }
 
 impl Reader {
@@ -97,6 +99,7 @@ impl Reader {
             cx: cx.clone(),
             outbox: outbox.clone(),
             storage: storage.clone(),
+            has_read: AtomicBool::new(false),
         })
     }
 

@@ -128,7 +128,10 @@ impl State {
         if needs_no_data && self.accepts_unflushed {
             frame.accepts_unflushed.push(id);
         }
-        if pending.wish == Wish::ReadLease {
+        if pending.wish == Wish::SpeculativeLease {
+            frame.speculative.push(id);
+        }
+        if matches!(pending.wish, Wish::ReadLease | Wish::SpeculativeLease) {
             frame.wants_read_lease.push(id);
         }
         let body = Some(pending.body.clone());
