@@ -143,7 +143,7 @@ pub struct Mounted {
 
 /// Mounts a volume. `session` must have `coherence` as its watcher. Operations and the background run on `runtime`.
 ///
-/// A dead mount in the way (`Transport endpoint is not connected`) is detached first.
+/// A dead mount in the way (`Transport endpoint is not connected`) is detached at the last moment.
 pub fn mount<'a>(
     runtime: &'a tokio::runtime::Handle,
     session: Session,
@@ -287,9 +287,10 @@ pub fn unmount(mount_point: &Path, force: bool) -> Result<(), MountError> {
     }
 }
 
-/// Looks at the mount point, and detaches a dead mount.
+/// Looks at the mount point, and detaches a dead mount. Call it immediately before mounting, because
+/// programs can write to the disk beneath from then on.
 fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
-    let unseen = |error| refused(mount_point, "inspect the mount point", error);
+    let mut was_covered = false;
     // Mounts may be stacked; every dead one is in the way.
     for _ in 0..16 {
         if !is_dead(mount_point) {
@@ -297,7 +298,21 @@ fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
         }
         tracing::warn!(mount_point = %mount_point.display(), "detaching a dead mount");
         unmount(mount_point, true)?;
+        was_covered = true;
     }
+    match inspect(mount_point, nonempty) {
+        // A program may have written them just now, and would go on if this mount failed.
+        Err(MountError::NotEmpty(absolute)) if was_covered => {
+            tracing::warn!(path = %absolute.display(), "the mount hides files in the directory beneath it");
+            Ok(absolute)
+        }
+        inspected => inspected,
+    }
+}
+
+/// Checks that the mount point is usable, and returns its absolute path.
+fn inspect(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
+    let unseen = |error| refused(mount_point, "inspect the mount point", error);
     let metadata = std::fs::metadata(mount_point).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => MountError::Missing(mount_point.to_owned()),
         io::ErrorKind::NotADirectory => MountError::NotADirectory(mount_point.to_owned()),

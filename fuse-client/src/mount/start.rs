@@ -73,7 +73,9 @@ pub fn connect<'a>(
         let mount_point = match &inherited {
             // A look at it would wait for this very process.
             Some(_) => mount_point.to_owned(),
-            None => super::prepare(mount_point, options.nonempty)?,
+            // It keeps covering the directory while the next steps take long or fail.
+            None if super::is_dead(mount_point) => mount_point.to_owned(),
+            None => super::inspect(mount_point, options.nonempty)?,
         };
         let metrics = Metrics::new(&options.volume, options.registry.as_ref())
             .map_err(|error| MountError::Metrics(error.to_string()))?;
@@ -115,7 +117,7 @@ fn stop(fs: &Fs) {
 impl Connected {
     fn new(
         fs: Arc<Fs>,
-        mount_point: PathBuf,
+        mut mount_point: PathBuf,
         options: MountOptions,
         inherited: Option<Inherited>,
         recovery: Option<(Recovery, Vec<PathBuf>)>,
@@ -137,6 +139,7 @@ impl Connected {
                 (channel, session, connection)
             }
             None => {
+                mount_point = super::prepare(&mount_point, options.nonempty)?;
                 let (channel, session) = device::connect(adapter, &mount_point, &config)
                     .map_err(|error| refused(&mount_point, "mount", error))?;
                 super::set_kernel_read_ahead(&mount_point, options.kernel_read_ahead_kib);
