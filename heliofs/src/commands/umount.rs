@@ -74,9 +74,12 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
         .while_(format_args!("find {}", options.mount_point.display()))?;
     let is_mounted = fuse_client::device_at(&mount_point).is_some();
     let mut notes = mounts::all()?;
+    let is_served = notes.iter().any(|note| note.is_there(&mount_point));
     // One that was unmounted without this command may still be storing: then that is what there is to wait for.
     notes.retain(|note| match is_mounted {
-        true => note.is_there(&mount_point),
+        true if is_served => note.is_there(&mount_point),
+        // A mount that has given up stays in place during its last flush.
+        true => note.only_flushes_for(&mount_point),
         false => note.mount_point == mount_point,
     });
     if options.flush && notes.is_empty() {
@@ -88,7 +91,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     }
     let mut markers = Vec::new();
     for note in &notes {
-        let goes_at_once = options.force || options.lazy || !is_mounted;
+        let goes_at_once = options.force || options.lazy || !is_mounted || !is_served;
         if !goes_at_once && !store(note, options, json)? || options.flush {
             markers.push(Marker::leave(note)?);
         }

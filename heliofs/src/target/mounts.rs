@@ -59,6 +59,9 @@ pub(crate) struct MountNote {
 /// a path in the mount for one from the volume's root, and `rmr` would remove the wrong tree.
 const OF_SUBDIR: &str = "subdir";
 
+/// The device of a mount whose worker has found the connection ended. No file system has it.
+pub(crate) const NO_DEVICE: &str = "0:0";
+
 const EXTENSIONS: [&str; 2] = ["json", OF_SUBDIR];
 
 /// Removes the note when the mount is over.
@@ -215,6 +218,11 @@ impl MountNote {
     pub(crate) fn is_there(&self, directory: &Path) -> bool {
         let there = || fuse_client::device_at(directory);
         self.mount_point == directory && (self.device.is_none() || self.device == there())
+    }
+
+    /// Whether it was mounted at `directory`, and has a worker that only flushes.
+    pub(crate) fn only_flushes_for(&self, directory: &Path) -> bool {
+        self.mount_point == directory && self.device.as_deref() == Some(NO_DEVICE)
     }
 
     /// The inode of the volume that is mounted. Mounts of earlier releases do not say.

@@ -10,7 +10,7 @@ use heliofs_proto::v1;
 use crate::cause::Cause;
 use crate::deferred::log::Backlog;
 use crate::journal::{Fact, Kind};
-use crate::ledger::{Loss, LostName};
+use crate::ledger::{Flag, Loss, LostName};
 
 /// What the kernel still refers to, and the errors that programs have yet to get.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -212,6 +212,14 @@ impl Snapshot {
     pub fn opens(&self) -> Vec<u64> {
         let files = self.files.iter().map(|file| file.ino);
         files.chain(self.kept_open.iter().copied()).collect()
+    }
+
+    /// The inodes whose changes are lost already, or may be if no worker recovers them, in order.
+    pub fn at_risk(&self) -> Vec<u64> {
+        let is_listed = |it: &&SavedLoss| Loss::decode(it.loss).has(Flag::List);
+        let lost = self.losses.iter().filter(is_listed).map(|it| it.ino);
+        let all: BTreeSet<u64> = lost.chain(self.affected.iter().copied()).collect();
+        all.into_iter().collect()
     }
 
     /// The number of open files that fail with EIO.

@@ -39,13 +39,10 @@ use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::target::connect::Target;
 use crate::target::control::{Control, Counts};
-use crate::target::mounts::MountNote;
+use crate::target::mounts::{MountNote, NO_DEVICE};
 
 /// The exit status of a panic, which the keeper treats as a crash.
 const CRASHED: i32 = 101;
-
-/// No file system has this device number.
-const NO_DEVICE: &str = "0:0";
 
 /// The shared memory that must exist before the file system starts.
 struct Records {

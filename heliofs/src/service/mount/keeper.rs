@@ -5,6 +5,7 @@
 //! containers. It forwards signals and the exit status, and killing it kills the mount.
 
 mod child;
+mod giving_up;
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -29,12 +30,6 @@ use crate::service::executor::runtime;
 use crate::service::signals::Stop;
 use crate::service::{background, service_manager};
 use crate::show::failure::{Failure, Outcome, While};
-use crate::target::mounts::MountNote;
-
-/// So many crashes within this time end the mount. A request that crashes every worker would
-/// otherwise be sent again for ever.
-const CRASHES_MAX: usize = 5;
-const CRASHES_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long programs wait after a crash for a worker that cannot start, for example without a leader.
 const RECOVER_WITHIN: Duration = Duration::from_secs(120);
@@ -89,6 +84,8 @@ struct Keeper {
     /// After this time, a mount that is stopping starts no further worker.
     stop_by: Option<Instant>,
     crashes: VecDeque<Instant>,
+    /// Why the connection was ended, while a last worker flushes.
+    given_up: Option<Failure>,
     /// A worker that is prepared to take over, and what it runs.
     successor: Option<(Child, Release)>,
     /// A paused worker whose successor does not run yet, and what that one runs.
@@ -115,6 +112,7 @@ pub(crate) fn run(program: PathBuf, label: OsString) -> Outcome {
             is_recovering: false,
             stop_by: None,
             crashes: VecDeque::new(),
+            given_up: None,
             successor: None,
             predecessor: None,
         };
@@ -149,8 +147,11 @@ impl Keeper {
                 }
                 Some(Event::Said(message, _)) => self.respond(&mut worker, message).await,
                 Some(Event::Ended(end)) => match (end.orderly(), self.stopping) {
-                    (Some(status), _) => return Ok(status),
-                    (None, _) if self.has_run => worker = self.recover(worker, end).await?,
+                    (Some(status), _) => return self.outcome(status),
+                    (None, _) if self.has_run => {
+                        let recovered = self.recover(worker, end).await;
+                        worker = recovered.map_err(|failure| self.name_losses(failure))?;
+                    }
                     (None, Some(signal)) => {
                         let why = format!("interrupted by {signal} before the volume was mounted");
                         return Err(Failure::new(why));
@@ -359,7 +360,7 @@ impl Keeper {
                 let why = format!(
                     "the mount's worker has crashed ({end}), and the mount was stopped before it had recovered"
                 );
-                return Err(Failure::new(why).hint("data that was not synced may be lost"));
+                return Err(Failure::new(why).hint(giving_up::SEE_LOG));
             }
             let failure = match self
                 .restart(deadline.saturating_duration_since(Instant::now()))
@@ -391,19 +392,6 @@ impl Keeper {
         Ok(worker)
     }
 
-    fn count_crash(&mut self, end: End) -> Outcome {
-        self.crashes.retain(|at| at.elapsed() < CRASHES_WITHIN);
-        self.crashes.push_back(Instant::now());
-        if self.crashes.len() < CRASHES_MAX {
-            return Ok(());
-        }
-        let why = format!(
-            "the mount's worker has crashed {CRASHES_MAX} times within {CRASHES_WITHIN:?} (last: {end}), so the mount has given up"
-        );
-        Err(Failure::new(why)
-            .hint("the mount's log may say why; data that was not synced may be lost, and programs get ENOTCONN until you mount again or unmount"))
-    }
-
     fn is_connected(&self) -> bool {
         let device = self.kept.descriptors.get(DEVICE);
         device.is_some_and(|device| is_connected(device.as_fd()))
@@ -411,31 +399,6 @@ impl Keeper {
 
     fn mount_point(&self) -> PathBuf {
         OsString::from_vec(self.kept.mount.mount_point.clone()).into()
-    }
-
-    /// Ends the connection, and tells an unmount that waits why. A mount that programs may rely on
-    /// stays in place, because they would otherwise write to the disk beneath it.
-    fn give_up(&self, failure: &Failure) {
-        if self.kept.descriptors.is_empty() {
-            return;
-        }
-        let note = MountNote {
-            pid: std::process::id(),
-            ..MountNote::default()
-        };
-        note.leave_end(failure);
-        if !self.is_connected() {
-            return;
-        }
-        let (mount_point, device) = (self.mount_point(), &self.kept.mount.device);
-        if self.has_run && self.stopping.is_none() {
-            // Only root may always do so. The connection also ends when its descriptors are closed.
-            if let Err(error) = fuse_client::mount::abort(&mount_point, device) {
-                tracing::debug!(%error, "cannot abort the connection");
-            }
-        } else if let Err(error) = fuse_client::mount::abandon(&mount_point, device) {
-            tracing::error!(%error, "cannot unmount");
-        }
     }
 }
 
