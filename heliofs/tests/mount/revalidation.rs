@@ -195,3 +195,40 @@ for turn in range(200):
     assert!(support::metric(&address, "heliofs_fuse_probes_total") < 20);
     assert!(support::metric(&address, "heliofs_fuse_read_bytes_total") < 5_000_000);
 }
+
+/// Runs its arguments under a seccomp filter that fails `close_range`, number 436, with EPERM.
+const WITHOUT_CLOSE_RANGE: &str = "
+import ctypes, errno, os, struct, sys
+LOAD, IF_EQUAL, RETURN, FAIL, ALLOW = 0x20, 0x15, 6, 0x50000, 0x7fff0000
+PR_SET_SECCOMP, FILTER = 22, 2
+steps = (LOAD, 0, 0, 0), (IF_EQUAL, 0, 1, 436), (RETURN, 0, 0, FAIL | errno.EPERM), (RETURN, 0, 0, ALLOW)
+code = ctypes.create_string_buffer(b''.join(struct.pack('HBBI', *step) for step in steps))
+program = struct.pack('HP', len(steps), ctypes.addressof(code))
+assert ctypes.CDLL(None).prctl(PR_SET_SECCOMP, ctypes.c_ulong(FILTER), program) == 0
+os.execv(sys.argv[1], sys.argv[1:])
+";
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn locks_revalidate_and_flush_in_a_sandbox_that_forbids_close_range() {
+    let cluster = cluster();
+    let confined = Mount::wrapped(
+        &["python3", "-c", WITHOUT_CLOSE_RANGE],
+        &cluster,
+        "vol",
+        &[],
+    );
+    python(
+        "
+here = os.open(b, os.O_RDWR)
+os.truncate(a, 50)
+lock(here)
+pages = mmap.mmap(here, 50)
+pages[0] += 1
+unlock(here)
+assert content(a) == b'2' + b'1' * 49
+",
+        [&cluster.mount("vol"), &confined],
+    );
+    assert!(!confined.process.log().contains("cannot reach a file"));
+}

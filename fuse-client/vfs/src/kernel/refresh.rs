@@ -362,8 +362,10 @@ impl Refresher {
         self.warned.call_once(|| {
             tracing::warn!(
                 %error,
-                "cannot reach a file through the mount point, as after a lazy unmount; programs \
-                 must close and reopen the files that other hosts truncate"
+                "cannot reach a file through the mount point: the mount was unmounted lazily, moved \
+                 or covered, its user may not search its root or read the file, or a sandbox \
+                 forbids the call; programs must close and reopen the files that other hosts \
+                 truncate, and call msync before they unmap a locked file"
             );
         });
     }

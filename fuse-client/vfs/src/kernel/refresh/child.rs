@@ -8,14 +8,15 @@
 
 use std::ffi::{CStr, c_int, c_void};
 use std::io;
-use std::os::fd::IntoRawFd;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, IntoRawFd};
 use std::sync::atomic::AtomicI32;
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, SigmaskHow};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, Statx, StatxFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, RawDir, Statx, StatxFlags};
 
 /// The child makes a few shallow calls.
 const STACK_BYTES: usize = 64 << 10;
@@ -35,21 +36,28 @@ struct Job<'a> {
     call: Call,
     path: &'a CStr,
     parent: Pid,
+    /// The child starts with the worker's table of descriptors, and not with a copy.
+    shares_descriptors: bool,
     result: io::Result<Option<Statx>>,
 }
 
 impl Job<'_> {
     /// Runs in the child. It must not allocate, lock or panic.
     fn run(&self) -> io::Result<Option<Statx>> {
-        // SAFETY: the flag gives the child a table of its own first, so the worker loses nothing.
-        Errno::result(unsafe {
-            libc::syscall(
-                libc::SYS_close_range,
-                0,
-                u32::MAX,
-                libc::CLOSE_RANGE_UNSHARE,
-            )
-        })?;
+        if self.shares_descriptors {
+            // SAFETY: the flag gives the child a table of its own first, so the worker loses nothing.
+            Errno::result(unsafe {
+                libc::syscall(
+                    libc::SYS_close_range,
+                    0,
+                    u32::MAX,
+                    libc::CLOSE_RANGE_UNSHARE,
+                )
+            })?;
+        } else {
+            // SAFETY: the table is a copy, and the child uses nothing in it.
+            unsafe { close_each() }?;
+        }
         // The next worker would take this process for a program.
         nix::sys::prctl::set_pdeathsig(nix::sys::signal::SIGKILL)?;
         if Pid::parent() != self.parent {
@@ -70,6 +78,35 @@ impl Job<'_> {
     }
 }
 
+/// The seccomp profiles of older container runtimes reject the call.
+fn can_close_range() -> bool {
+    // SAFETY: no descriptor has this number, so nothing is closed.
+    unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, 0) == 0 }
+}
+
+/// Closes all descriptors one by one, without allocating.
+///
+/// # Safety
+///
+/// Nothing that shares the caller's table may use any of them afterwards.
+unsafe fn close_each() -> io::Result<()> {
+    // SAFETY: the caller gives them up. Linux frees a descriptor even if it reports an error.
+    let close = |number: c_int| unsafe { libc::syscall(libc::SYS_close, number) };
+    // The table may be full.
+    close(0);
+    let directory = rustix::fs::open(c"/proc/self/fd", OFlags::DIRECTORY, Mode::empty())?;
+    let mut buffer = [MaybeUninit::uninit(); 2048];
+    let mut entries = RawDir::new(&directory, &mut buffer);
+    while let Some(entry) = entries.next() {
+        if let Ok(Ok(number)) = entry?.file_name().to_str().map(str::parse::<c_int>)
+            && number != directory.as_raw_fd()
+        {
+            close(number);
+        }
+    }
+    Ok(())
+}
+
 extern "C" fn main(job: *mut c_void) -> c_int {
     // SAFETY: `call` passes its `Job`, and does not touch it until this process has exited.
     let job = unsafe { &mut *job.cast::<Job<'_>>() };
@@ -83,6 +120,7 @@ pub(super) fn call(call: Call, path: &CStr, pid: &AtomicI32) -> io::Result<Optio
         call,
         path,
         parent: Pid::this(),
+        shares_descriptors: can_close_range(),
         // It stays if the child is killed.
         result: Err(Errno::EINTR.into()),
     };
@@ -90,7 +128,10 @@ pub(super) fn call(call: Call, path: &CStr, pid: &AtomicI32) -> io::Result<Optio
     // No handler may run in the child, nor in this thread, whose `errno` the child uses.
     let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
     // Without an exit signal, other threads that wait for children do not see this one.
-    let flags = libc::CLONE_VM | libc::CLONE_FILES | libc::CLONE_PARENT_SETTID;
+    let mut flags = libc::CLONE_VM | libc::CLONE_PARENT_SETTID;
+    if job.shares_descriptors {
+        flags |= libc::CLONE_FILES;
+    }
     // SAFETY: the child runs `main` on an aligned stack of its own. That stack, `job` and `pid`
     // outlive it, because the loop below ends only when there is no such child any more.
     let child = Errno::result(unsafe {
@@ -103,4 +144,28 @@ pub(super) fn call(call: Call, path: &CStr, pid: &AtomicI32) -> io::Result<Optio
     mask.thread_set_mask()?;
     child?;
     job.result
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::CommandExt;
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn no_descriptor_is_left_although_the_listing_takes_several_reads() {
+        let null = std::fs::File::open("/dev/null").unwrap();
+        let inherited: Vec<_> = (0..200).map(|_| nix::unistd::dup(&null).unwrap()).collect();
+        let mut shell = Command::new("sh");
+        shell.args([
+            "-c",
+            "for n; do test ! -e /proc/self/fd/$n || exit 1; done",
+            "sh",
+        ]);
+        shell.args(inherited.iter().map(|it| it.as_raw_fd().to_string()));
+        // SAFETY: it does not allocate, and the forked process only runs the shell afterwards.
+        unsafe { shell.pre_exec(|| close_each()) };
+        assert!(shell.status().unwrap().success());
+    }
 }

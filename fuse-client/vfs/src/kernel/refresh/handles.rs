@@ -141,7 +141,8 @@ impl Refresher {
             Err(Failure::Overtaken) => Err(Errno::IO),
             Err(Failure::Impossible(error)) => {
                 self.warn_once(&error);
-                // The kernel writes a dirty page back before it drops it.
+                // The kernel writes a dirty page back before it drops it. Older kernels do not wait
+                // for the writes that they have queued already: see docs/design/page-cache.md.
                 self.drop_pages(ino, 0).await
             }
         }
