@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 /// How long the kernel may take for each step of a retry. Nothing tells the mount that a call such
-/// as `stat` has ended, and a pin keeps a deleted file's space in use.
+/// as `stat` has ended, and a pin keeps a deleted file's space in use. A later open of the
+/// pinned inode would also pass for the retry, and skip the check for an outdated path.
 pub(super) const RETRY_WITHIN: Duration = Duration::from_secs(10);
 
 /// Each entry has the time of its last use.
@@ -116,5 +117,21 @@ impl<P: Clone> Retries<P> {
         });
         self.has_sweeper = !self.threads.is_empty();
         self.has_sweeper
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_whose_end_is_never_seen_does_not_cover_a_much_later_open() {
+        let (mut retries, now) = (Retries::default(), Instant::now());
+        retries.expect(5, 7, vec![Bytes::from_static(b"name")], false, now);
+        retries.pin(5, 8, (), now);
+        assert!(retries.sweep(now + RETRY_WITHIN / 2));
+        assert!(retries.has_failed(5, 7) && retries.pinned(5, 8).is_some());
+        assert!(!retries.sweep(now + RETRY_WITHIN));
+        assert!(!retries.has_failed(5, 7) && retries.pinned(5, 8).is_none());
     }
 }
