@@ -176,6 +176,7 @@ async fn recover_all(
                 cluster: store.as_ref().map_or(cluster, |store| &store.cluster),
                 options,
                 sse: sse.as_ref(),
+                in_place,
                 read: &read,
                 found,
                 authority,

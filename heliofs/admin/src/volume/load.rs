@@ -194,7 +194,7 @@ pub async fn load_with_sse(
     let mut succession =
         Succession::begin(options.mode, former, survey, &bucket, &target.cluster).await?;
     if !drill {
-        sse::check(sse.as_ref(), &recorded, &storage, &bucket, progress).await?;
+        sse::check(sse.as_ref(), &recorded, &storage, &bucket, false, progress).await?;
     }
     dumped.fence = fence.or(header.fenced.then(v1::FenceStore::default));
     succession.take_fence(&dumped, progress).await?;

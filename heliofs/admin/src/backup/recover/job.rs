@@ -27,6 +27,7 @@ pub(super) struct Job<'a> {
     pub(super) options: &'a RecoverOptions,
     /// The encryption of new objects in the bucket that has the backup.
     pub(super) sse: Option<&'a ServerSideEncryption>,
+    pub(super) in_place: bool,
     pub(super) read: &'a ReadOptions,
     pub(super) found: &'a Found,
     pub(super) authority: guard::Authority,
@@ -217,7 +218,15 @@ impl Job<'_> {
                 .clone()
                 .unwrap_or_else(|| part.contents.volume());
             let recorded = recorded.storage.unwrap_or_default();
-            sse::check(wanted, &recorded, &storage, bucket, self.progress).await?;
+            sse::check(
+                wanted,
+                &recorded,
+                &storage,
+                bucket,
+                self.in_place,
+                self.progress,
+            )
+            .await?;
         }
         let own = self.to_store(storage, saved.volume.and_then(|it| it.storage));
         Ok(v1::LoadBegin {

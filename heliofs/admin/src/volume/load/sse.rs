@@ -27,6 +27,7 @@ pub(crate) async fn check(
     recorded: &StorageConfig,
     now: &StorageConfig,
     bucket: &Bucket,
+    in_place: bool,
     progress: &dyn Progress,
 ) -> Result<()> {
     if wanted.is_none() {
@@ -35,14 +36,20 @@ pub(crate) async fn check(
     if wanted.is_some() && !now.sse.is_empty() || has_moved_with_key(recorded, now) {
         WriteSettings::expect_accepted(bucket)
             .await
-            .map_err(|error| {
-                error.hint(
-                    "the volume was not loaded; give credentials that can write, and an encryption \
-                 that this bucket accepts with --sse or --sse-kms-key",
-                )
-            })?;
+            .map_err(|error| error.hint(advice(in_place)))?;
     }
     Ok(())
+}
+
+/// `--in-place` cannot be combined with the flags that choose an encryption.
+fn advice(in_place: bool) -> &'static str {
+    if in_place {
+        "the volume was not recovered; give credentials that can write with its KMS key, or \
+         recover it into another cluster without --in-place, which lets you choose the key"
+    } else {
+        "the volume was not loaded; give credentials that can write, and an encryption that this \
+         bucket accepts with --sse or --sse-kms-key"
+    }
 }
 
 /// Warns if a bucket has lost its `recorded` encryption, or has inherited another bucket's KMS key.
@@ -88,5 +95,10 @@ mod tests {
         assert_eq!(apply(None, encrypted.clone()).unwrap(), encrypted);
         let none = ServerSideEncryption::BucketDefault;
         assert_eq!(apply(Some(&none), encrypted).unwrap(), plain);
+    }
+
+    #[test]
+    fn a_recovery_in_place_is_not_advised_to_add_a_flag_that_it_rejects() {
+        assert!(advice(false).contains("--sse") && !advice(true).contains("--sse"));
     }
 }
