@@ -10,6 +10,7 @@ mod checkpoint;
 mod copy;
 mod files;
 mod filter;
+mod marker;
 mod overlap;
 mod place;
 mod plan;
@@ -677,18 +678,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_move_keeps_a_file_that_the_destination_only_links_to() {
-        let root = tempfile::tempdir().unwrap();
-        let (from, to) = (root.path().join("from/file"), root.path().join("to"));
-        fs::create_dir(&to).unwrap();
-        std::os::unix::fs::symlink(&from, to.join("file")).unwrap();
-        let mut options = Options::default();
-        options.rules.delete_src = true;
-        let job = prepare(root.path(), options).await.unwrap();
-        let report = job
-            .run(Arc::new(Silent), |_, _| Ok(()), &CancellationToken::new())
-            .await;
-        assert_eq!(report.summary.failed, 1);
-        assert!(from.exists());
-        assert_eq!(fs::read_dir(to).unwrap().count(), 1);
+        // Through another network mount, the same file looks like an equal one.
+        for target in ["from/file", "equal"] {
+            let root = tempfile::tempdir().unwrap();
+            let (from, to) = (root.path().join("from/file"), root.path().join("to"));
+            fs::create_dir(&to).unwrap();
+            fs::write(root.path().join("equal"), "content").unwrap();
+            std::os::unix::fs::symlink(root.path().join(target), to.join("file")).unwrap();
+            let mut options = Options::default();
+            options.rules.delete_src = true;
+            let job = prepare(root.path(), options).await.unwrap();
+            let report = job
+                .run(Arc::new(Silent), |_, _| Ok(()), &CancellationToken::new())
+                .await;
+            assert_eq!(report.summary.failed, 1);
+            assert!(from.exists());
+            assert_eq!(fs::read_dir(to).unwrap().count(), 1);
+        }
     }
 }

@@ -107,6 +107,17 @@ fn the_objects_of_a_volume_are_deleted_only_if_its_marker_is_included_by_name() 
     assert_eq!(s3.keys(""), keys);
     copy("v/d/", "--delete-dst --include=.heliofs-volume").success();
     assert_eq!(s3.keys("to/"), ["to/v/.heliofs-volume", "to/v/d/a"]);
+    for flags in ["--delete-dst", "--force-update", "--delete-src"] {
+        copy("", &format!("{flags} --include=.heliofs-volume")).success();
+        assert_eq!(s3.get("to/v/.heliofs-volume").unwrap(), br#"{"uuid":"a"}"#);
+    }
+    sync(
+        &s3.url("from/"),
+        &s3.url("new/"),
+        "--include=.heliofs-volume",
+    )
+    .success();
+    assert_eq!(s3.keys("new/"), ["new/v/.heliofs-volume"]);
 }
 
 #[test]
@@ -162,4 +173,25 @@ fn copies_get_the_requested_server_side_encryption() {
     let mut heads = heads.iter().map(|head| head.to_lowercase());
     let put = heads.find(|head| head.starts_with("put /to/a")).unwrap();
     assert!(put.contains("aes256"), "{put}");
+}
+
+#[test]
+fn one_bucket_of_an_earlier_gateway_is_not_its_own_mirror() {
+    let gateway = store(&[Habit::EarlierGateway], &["b/d/a", "b/e/old"]);
+    let from = gateway.url("b/d/");
+    sync(&from, &gateway.url("b/e/"), "--delete-dst").success();
+    sync(&from, &gateway.url("b/f/"), "--delete-src").success();
+    assert_eq!(gateway.keys(""), ["b/e/a", "b/f/a"]);
+}
+
+#[test]
+fn a_single_object_is_moved_without_a_listing_unless_a_gateway_may_have_denied_it() {
+    let (from, to) = (store(&[], &["b/a"]), store(&[], &[]));
+    let denied = |code: &'static str| {
+        from.gate(move |request, _| request.target.contains("list-type").then_some((403, code)));
+        sync(&from.url("b/a"), &to.url("b/"), "--delete-src")
+    };
+    denied("SignatureDoesNotMatch").failure(1, "SignatureDoesNotMatch");
+    denied("Forbidden").success();
+    assert!(from.get("b/a").is_none() && to.get("b/a").is_some());
 }

@@ -1,11 +1,15 @@
 //! [`Copier`]: copies and compares single objects, in bounded memory.
 
+use std::path::Path;
+
 use blockstore::StoreError;
+use blockstore::object::marker::MARKER_NAME;
 use blockstore::object::plain::{Part, Upload};
 use blockstore::object::{PlainBucket, PlainObject, RateLimit};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 
+use super::marker;
 use super::overlap::Cautions;
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step};
@@ -83,8 +87,13 @@ impl Copier {
             Step::DeleteDestination => {
                 // The source's listing may turn out to be unordered or incomplete only later.
                 if self.source.find(&object.key).await?.is_none() {
+                    self.check_mounts(&object.key).await?;
                     done.deleted = u64::from(self.destination.delete(object).await?);
                 }
+                return Ok(done);
+            }
+            _ if self.keeps_marker(object).await? => {
+                done.checked = true;
                 return Ok(done);
             }
             Step::Check | Step::Compare => {
@@ -113,9 +122,7 @@ impl Copier {
                 let why = "DST leads to this same file, so it is the only copy";
                 return Err(Trouble::Failed(why.to_owned()));
             }
-            if self.cautions.distrusts_links {
-                self.check_links(&object.key, done.copied.is_some()).await?;
-            }
+            self.check_links(&object.key, done.copied.is_some()).await?;
             if let Some(tree) = self.destination.tree().filter(|_| done.copied.is_none()) {
                 tree.flush(&object.key).await?;
             }
@@ -124,13 +131,41 @@ impl Copier {
         Ok(done)
     }
 
+    /// Fails unless the source still has the mounts above `key`.
+    async fn check_mounts(&self, key: &str) -> Result<(), Trouble> {
+        for path in Path::new(key).ancestors() {
+            if let Some(tree) = self.source.tree()
+                && self.cautions.source_mounts.contains_key(path)
+            {
+                let now = tree.stat(&path.to_string_lossy()).await;
+                self.cautions
+                    .check_mount(path, now.ok().map(|it| it.identity()))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn keeps_marker(&self, object: &PlainObject) -> Result<bool, Trouble> {
+        if Path::new(&object.key).ends_with(MARKER_NAME)
+            && let Some(existing) = self.destination.find(&object.key).await?
+        {
+            let existing = marker::read(&self.destination, &existing).await?;
+            let source = marker::read(&self.source, object).await?;
+            return Ok(marker::stays(&object.key, &existing, &source));
+        }
+        Ok(false)
+    }
+
     /// Fails unless the destination has a file of its own. A gateway shows a link as its target.
     async fn check_links(&self, key: &str, is_copied: bool) -> Result<(), Trouble> {
+        let distrusts = self.cautions.distrusts_links;
         let why = match self.destination.tree() {
-            Some(tree) if tree.links_into_volume(key).await? => {
+            Some(tree) if tree.is_linked(key, distrusts).await? => {
                 "a symbolic link in DST may lead to this same file"
             }
-            None if !is_copied => "DST may be only a link to this file; add --force-update",
+            None if distrusts && !is_copied => {
+                "DST may be only a link to this file; add --force-update"
+            }
             _ => return Ok(()),
         };
         Err(Trouble::Failed(why.to_owned()))

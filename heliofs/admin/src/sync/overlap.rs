@@ -13,7 +13,9 @@ mod prefixes;
 mod survey;
 mod verdict;
 
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
 
 use blockstore::object::PlainObject;
 use heliofs_sdk::internal::While;
@@ -25,6 +27,7 @@ use self::location::locate;
 pub(super) use self::survey::Unreadable;
 use self::survey::{Survey, Surveyor};
 use self::verdict::{Facts, Hazard, Owner, View};
+use super::files::Identity;
 use super::filter::Filters;
 use super::place::{Place, Role};
 use super::{Options, Rules};
@@ -47,6 +50,25 @@ pub(super) struct Cautions {
     pub(super) distrusts_links: bool,
     /// The roots of volumes that are mounted below the destination, with a slash at the end.
     pub(super) mount_roots: Vec<String>,
+    /// The mounts below the source, by their relative paths.
+    pub(super) source_mounts: BTreeMap<PathBuf, Identity>,
+    /// The relative paths of the directories that the checks could not list at one of the ends.
+    pub(super) unlisted: BTreeSet<PathBuf>,
+}
+
+impl Cautions {
+    /// Fails if the source had a mount at `path`, and has something else or nothing there `now`.
+    pub(super) fn check_mount(&self, path: &Path, now: Option<Identity>) -> io::Result<()> {
+        if self
+            .source_mounts
+            .get(path)
+            .is_some_and(|it| Some(*it) != now)
+        {
+            let why = format!("{} in SRC was unmounted during the sync", path.display());
+            return Err(io::Error::other(why));
+        }
+        Ok(())
+    }
 }
 
 impl Ends<'_> {
@@ -65,7 +87,7 @@ impl Ends<'_> {
                 }
                 return Ok(());
             }
-            (Some(_), Some(_)) => self.ask().await?,
+            (Some(_), Some(_)) => self.ask(false).await?,
             (Some(volume), None) | (None, Some(volume)) => {
                 let (welcome, mut facts) = (volume.welcome(), <[Facts; 2]>::default());
                 for (end, place) in facts.iter_mut().zip([source, destination]) {
@@ -85,10 +107,10 @@ impl Ends<'_> {
     }
 
     /// Asks the source and the destination what they show.
-    async fn ask(&self) -> Result<[Facts; 2]> {
+    async fn ask(&self, is_single: bool) -> Result<[Facts; 2]> {
         let mut facts = <[Facts; 2]>::default();
         for (end, place) in facts.iter_mut().zip([self.source, self.destination]) {
-            end.views.push(Box::pin(locate(place)).await?);
+            end.views.push(Box::pin(locate(place, is_single)).await?);
         }
         Ok(facts)
     }
@@ -97,19 +119,37 @@ impl Ends<'_> {
         verdict::decide(source, destination, rules).map_err(|hazard| self.explain(&hazard))
     }
 
-    fn cautions(&self, [source, destination]: &[Facts; 2], mounts: &[PathBuf]) -> Cautions {
+    fn cautions(
+        &self,
+        [source, destination]: &[Facts; 2],
+        [in_source, in_destination]: [&Survey; 2],
+    ) -> Cautions {
         let local = self.destination.tree();
         let local = local.filter(|it| it.files().volume().is_none());
         // A local link can lead into any mount.
-        let reach = local.map_or(&destination.views[0], |_| &View::Unknown);
+        let reach = local.map_or(&destination.views[0], |_| &View::Unknown(None));
         let root = |path: &PathBuf| {
             let key = path.strip_prefix(local?.root()).ok()?.display();
             let is_root = local?.at(path.clone()).is_mount_root();
             is_root.then(|| format!("{key}/"))
         };
+        let relative = |place: &Place, path: &Path| {
+            let path = place
+                .tree()
+                .and_then(|it| path.strip_prefix(it.root()).ok());
+            path.expect("a walk of this tree found it").to_owned()
+        };
+        let mounts = in_source.mounts.iter();
+        let unlisted = [(self.source, in_source), (self.destination, in_destination)]
+            .into_iter()
+            .flat_map(|(place, survey)| survey.unlisted.iter().map(move |it| relative(place, it)));
         Cautions {
             distrusts_links: source.views.iter().any(|it| it.may_share_volume(reach)),
-            mount_roots: mounts.iter().filter_map(root).collect(),
+            mount_roots: in_destination.mounts.keys().filter_map(root).collect(),
+            source_mounts: mounts
+                .map(|(path, it)| (relative(self.source, path), *it))
+                .collect(),
+            unlisted: unlisted.collect(),
         }
     }
 
@@ -141,7 +181,7 @@ impl Ends<'_> {
     /// Returns `None` if the search has proved nothing, because the samples of an end are gone.
     async fn search(&self, rules: &Rules, surveyor: &Surveyor<'_>) -> Result<Option<Cautions>> {
         let (source, destination, filters) = (self.source, self.destination, surveyor.filters);
-        let mut facts = self.ask().await?;
+        let mut facts = self.ask(false).await?;
         // The listings may take hours.
         self.judge(&facts, rules)?;
         let of_source = surveyor.samples(source).await?;
@@ -170,15 +210,16 @@ impl Ends<'_> {
         let (in_source, in_destination): (Survey, Survey) = (in_source?, in_destination?);
         let surveys = [(source, &in_source), (destination, &in_destination)];
         for (end, (place, survey)) in facts.iter_mut().zip(surveys) {
-            for mount in &survey.mounts {
-                end.views.push(locate(&place.at(mount.clone())).await?);
+            for mount in survey.mounts.keys() {
+                end.views
+                    .push(locate(&place.at(mount.clone()), false).await?);
             }
             end.prefixes = prefixes::above(place, survey.implied.as_deref(), filters).await?;
             let listed = prefixes::listed(place, &survey.marked, filters).await?;
             end.prefixes.extend(listed);
         }
         self.judge(&facts, rules)?;
-        let cautions = self.cautions(&facts, &in_destination.mounts);
+        let cautions = self.cautions(&facts, [&in_source, &in_destination]);
         if of_source.is_empty() || in_destination.has_sample_at_top() {
             self.check_inodes(&facts, "", "", &of_source).await?;
             // `--delete-dst` finds nothing to delete if both ends are the same.
@@ -215,7 +256,7 @@ impl Ends<'_> {
         };
         let may_lag = match &facts[0].views[0] {
             View::Volume(location) => location.is_mirror,
-            View::Plain | View::Unknown => source.is_on_fuse(),
+            View::Plain | View::Unknown(_) => source.is_on_fuse(),
         };
         if !may_lag {
             return Ok(());
@@ -242,14 +283,14 @@ impl Ends<'_> {
         if options.dry_run || !options.rules.delete_src {
             return Ok(Cautions::default());
         }
-        let mut facts = self.ask().await?;
+        let mut facts = self.ask(true).await?;
         for (end, place) in facts.iter_mut().zip([self.source, self.destination]) {
             let path = place.base();
             let implied = prefixes::implied_by(&path);
             end.prefixes = Box::pin(prefixes::above(place, implied, filters)).await?;
         }
         self.judge(&facts, &options.rules)?;
-        let cautions = self.cautions(&facts, &[]);
+        let cautions = self.cautions(&facts, [&Survey::default(); 2]);
         if self.source.base().file_name() != self.destination.base().file_name()
             || self.destination.single().await?.is_none()
         {

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use self::links::Links;
 use self::node::Node;
 use super::filter::Filters;
-use super::overlap::{Ends, Unreadable};
+use super::overlap::{Cautions, Ends, Unreadable};
 use super::place::{Place, Role};
 use super::summary::Tally;
 use super::tree::Tree;
@@ -91,6 +91,7 @@ pub struct PreservingJob {
     options: Options,
     preserve: Preserve,
     filters: Filters,
+    cautions: Cautions,
     places: [Place; 2],
     source: Node,
     /// `None` in a dry run whose destination does not exist.
@@ -157,7 +158,8 @@ impl PreservingJob {
             Err(error) if error.kind() == io::ErrorKind::NotFound && options.dry_run => None,
             opened => Some(opened.while_(format_args!("open the directory {}", to.url))?),
         };
-        ends.check_trees(&options, &filters, Unreadable::Skip)
+        let cautions = ends
+            .check_trees(&options, &filters, Unreadable::Skip)
             .await?;
         if destination_place.volume().is_some() {
             let packing = options.concurrency.saturating_mul(PACKED_PER_THREAD);
@@ -167,6 +169,7 @@ impl PreservingJob {
             options,
             preserve,
             filters,
+            cautions,
             places: [source_place, destination_place],
             source,
             destination,
@@ -195,6 +198,7 @@ impl PreservingJob {
             options: self.options,
             preserve: self.preserve,
             filters: self.filters,
+            cautions: self.cautions,
             destination: self.destination.clone(),
             links: Links::default(),
             tally: Arc::clone(&tally),
@@ -329,6 +333,7 @@ struct Run {
     options: Options,
     preserve: Preserve,
     filters: Filters,
+    cautions: Cautions,
     destination: Option<Node>,
     links: Links,
     limit: Option<RateLimit>,

@@ -283,13 +283,18 @@ impl Tree {
             .await
     }
 
-    /// Whether one of the names in `key` is a symbolic link, and the file may be in a volume.
-    pub(crate) async fn links_into_volume(&self, key: &str) -> io::Result<bool> {
+    /// Whether the file is a symbolic link. With `in_volume`, a link among the directories of `key`
+    /// counts too, if the file may be in a volume.
+    pub(crate) async fn is_linked(&self, key: &str, in_volume: bool) -> io::Result<bool> {
         let (file, names) = (self.at(self.path(key)), key.split('/').count());
         let check = move |files: &Files| {
-            for path in file.root.ancestors().take(names) {
+            for path in file
+                .root
+                .ancestors()
+                .take(if in_volume { names } else { 1 })
+            {
                 if files.is_link(path)? {
-                    return Ok(files.volume().is_some() || file.is_on_fuse());
+                    return Ok(path == file.root || files.volume().is_some() || file.is_on_fuse());
                 }
             }
             Ok(false)

@@ -2,8 +2,8 @@
 
 use std::{fs, io};
 
-use blockstore::Kind;
 use blockstore::object::PlainBucket;
+use blockstore::{Kind, StoreError};
 use heliofs_sdk::internal::While;
 use heliofs_sdk::{Error, Result};
 use heliofs_vfs::fs::location::{KEY, Location, XATTR};
@@ -17,9 +17,18 @@ use crate::sync::tree::{Tree, is_absent};
 /// The kernel's limit for the value of an extended attribute.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
-pub(super) async fn locate(place: &Place) -> Result<View> {
+/// The only reasons for which a gateway may deny a listing, and serve an object a moment later.
+const GATEWAY_DENIALS: [&str; 4] = [
+    "InvalidAccessKeyId",
+    "SignatureDoesNotMatch",
+    "RequestTimeTooSkewed",
+    "NoSuchBucket",
+];
+
+/// `is_single` means that `place` is one object, which needs no permission to list.
+pub(super) async fn locate(place: &Place, is_single: bool) -> Result<View> {
     if let Some(bucket) = place.bucket() {
-        return of_bucket(place, bucket).await;
+        return of_bucket(place, bucket, is_single).await;
     }
     let tree = place.tree().expect("it is not a bucket");
     let asked = tree.clone();
@@ -27,7 +36,7 @@ pub(super) async fn locate(place: &Place) -> Result<View> {
     found.while_(format_args!("find {}", place.shown()))
 }
 
-async fn of_bucket(place: &Place, bucket: &PlainBucket) -> Result<View> {
+async fn of_bucket(place: &Place, bucket: &PlainBucket, is_single: bool) -> Result<View> {
     let (reserved, prefix) = (bucket.at(KEY), &bucket.place().prefix);
     let failure = |error| place.failure("access", &error);
     match reserved.head(prefix).await {
@@ -37,9 +46,10 @@ async fn of_bucket(place: &Place, bucket: &PlainBucket) -> Result<View> {
         Ok(None) | Err(_) => {
             return match bucket.is_gateway().await {
                 Ok(false) => Ok(View::Plain),
-                Ok(true) => Ok(View::Unknown),
-                // A gateway lets all of its keys list, while a single object needs no such right.
+                Ok(true) => Ok(View::Unknown(place.server().map(|it| format!("{it:?}")))),
+                // A gateway lets all of its keys list.
                 Err(error) if error.is_forbidden() => Ok(View::Plain),
+                Err(error) if is_single && is_denied_by_store(&error) => Ok(View::Plain),
                 Err(error) => Err(failure(error)),
             };
         }
@@ -52,6 +62,12 @@ async fn of_bucket(place: &Place, bucket: &PlainBucket) -> Result<View> {
             Error::new(format!("the bucket of {shown} has an invalid {key}"))
                 .hint("rename that object, because its key is reserved for gateways")
         })
+}
+
+/// Vendors differ in the code with which they report a missing permission.
+fn is_denied_by_store(error: &StoreError) -> bool {
+    matches!(error, StoreError::Denied { detail, .. }
+        if !GATEWAY_DENIALS.iter().any(|it| detail.contains(it)))
 }
 
 fn of_tree(tree: &Tree) -> io::Result<View> {
@@ -67,25 +83,24 @@ fn of_tree(tree: &Tree) -> io::Result<View> {
     };
     if let Some(root) = tree.files().volume() {
         let value = root.at(stat.ino).xattr(XATTR.as_bytes())?;
-        return Ok(Location::from_bytes(&value).map_or(View::Unknown, View::Volume));
+        return Ok(Location::from_bytes(&value).map_or(View::Unknown(None), View::Volume));
     }
     if !tree.is_on_fuse() {
         return Ok(View::Plain);
     }
     let mut value = vec![0; XATTR_BYTES_MAX];
-    let location = match rustix::fs::getxattr(tree.root(), XATTR, &mut value[..]) {
-        Ok(length) => Location::from_bytes(&value[..length]),
-        // File systems differ in how they reject a name that they do not know.
-        Err(Errno::NODATA | Errno::NOTSUP | Errno::INVAL | Errno::PERM | Errno::ACCESS) => None,
-        Err(errno) => return Err(errno.into()),
-    };
-    Ok(location.map_or_else(|| of_silent_mount(stat.dev), View::Volume))
+    let length = rustix::fs::getxattr(tree.root(), XATTR, &mut value[..]);
+    Ok(of_mount(length.map(|it| &value[..it]), stat.dev))
 }
 
-fn of_silent_mount(device: u64) -> View {
+/// A file system may reject a name that it does not know with any error, so the mount table decides.
+fn of_mount(xattr: Result<&[u8], Errno>, device: u64) -> View {
+    if let Some(location) = xattr.ok().and_then(Location::from_bytes) {
+        return View::Volume(location);
+    }
     match fs::read("/proc/self/mountinfo") {
         Ok(table) if is_foreign(&String::from_utf8_lossy(&table), device) => View::Plain,
-        _ => View::Unknown,
+        _ => View::Unknown(Some(device.to_string())),
     }
 }
 
@@ -109,5 +124,17 @@ mod tests {
                      41 1 0:51 / /new ro - fuse heliofs:new ro\n";
         let found = [50, 51, 52].map(|it| is_foreign(table, rustix::fs::makedev(0, it)));
         assert_eq!(found, [true, false, false]);
+    }
+
+    #[test]
+    fn the_mount_table_decides_whatever_the_error_of_the_attribute_is() {
+        let foreign = rustix::fs::stat("/proc").unwrap().st_dev;
+        for errno in [Errno::IO, Errno::NOENT, Errno::RANGE] {
+            assert_eq!(of_mount(Err(errno), foreign), View::Plain);
+            assert!(matches!(
+                of_mount(Err(errno), u64::MAX),
+                View::Unknown(Some(_))
+            ));
+        }
     }
 }

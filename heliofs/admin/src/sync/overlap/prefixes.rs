@@ -12,8 +12,8 @@ use heliofs_vfs::fs::location::origin;
 
 use super::verdict::{Owner, Prefix};
 use crate::sync::filter::Filters;
-use crate::sync::is_scratch_file;
-use crate::sync::place::{PIECE, Place};
+use crate::sync::place::Place;
+use crate::sync::{is_scratch_file, marker};
 
 /// The directory that would be a volume's prefix if `path` were one of its objects.
 pub(super) fn implied_by(path: &Path) -> Option<&Path> {
@@ -96,15 +96,11 @@ async fn read(place: &Place, directory: &str) -> Result<Option<Owner>> {
         Ok(None) | Err((ErrorKind::NotFound | ErrorKind::NotADirectory, _)) => return Ok(None),
         Err((ErrorKind::PermissionDenied, _)) => Owner::Denied,
         Err((_, error)) => return Err(error),
-        Ok(Some(marker)) => {
-            let content = async {
-                let reader = place.open(&key, marker.bytes, None).await?;
-                reader.read(0, reader.bytes().min(PIECE), None).await
-            };
-            let content = content.await;
+        Ok(Some(found)) => {
+            let content = marker::read(place, &found).await;
             let content = content.while_(format_args!("read {key} of {}", place.shown()))?;
-            let marker: serde_json::Value = serde_json::from_slice(&content).unwrap_or_default();
-            let origin = marker["uuid"].as_str().and_then(|it| it.split('-').next());
+            let uuid = marker::uuid(&content);
+            let origin = uuid.as_deref().and_then(|it| it.split('-').next());
             origin.map_or(Owner::Damaged, |it| Owner::Origin(it.to_owned()))
         }
     };

@@ -1,16 +1,16 @@
 //! Searches the complete listing of one end for sample objects of the other, and for volumes.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use blockstore::object::marker::MARKER_NAME;
 use futures::stream::{self, BoxStream, StreamExt};
 use heliofs_sdk::Result;
-use rustix::fs::FileType;
+use rustix::fs::{AtFlags, CWD, FileType, StatxAttributes, StatxFlags};
 use tokio::sync::mpsc;
 
 use super::prefixes::implied_by;
-use crate::sync::files::OF_THE_VOLUME;
+use crate::sync::files::{Identity, OF_THE_VOLUME};
 use crate::sync::filter::Filters;
 use crate::sync::place::{Place, unreadable};
 use crate::sync::tree::{Tree, is_absent};
@@ -39,8 +39,10 @@ pub(super) struct Survey {
     pub(super) marked: Vec<String>,
     /// The prefix above the end to which some of its objects belong, judging by their names.
     pub(super) implied: Option<PathBuf>,
-    /// The paths at which the walk has entered another file system.
-    pub(super) mounts: Vec<PathBuf>,
+    /// The paths at which the walk has entered another mount, with the directory that it found.
+    pub(super) mounts: BTreeMap<PathBuf, Identity>,
+    /// The directories that could not be listed.
+    pub(super) unlisted: Vec<PathBuf>,
 }
 
 impl Survey {
@@ -94,7 +96,9 @@ pub(super) struct Surveyor<'a> {
 #[derive(Default)]
 struct Listed {
     /// The entry has no key, and only reports this mount point.
-    mount: Option<PathBuf>,
+    mount: Option<(PathBuf, Identity)>,
+    /// The entry has no key, and only reports that this directory was skipped.
+    unlisted: Option<PathBuf>,
     key: String,
     may_be_directory: bool,
     is_link: bool,
@@ -142,8 +146,10 @@ impl Surveyor<'_> {
         let base = place.base();
         while let Some(listed) = listing.next().await.transpose()? {
             survey.see(&listed.key, samples, self.filters);
-            if let Some(mount) = listed.mount {
-                survey.mounts.push(mount);
+            if let Some((path, identity)) = listed.mount {
+                survey.mounts.insert(path, identity);
+            } else if let Some(path) = listed.unlisted {
+                survey.unlisted.push(path);
             } else if let Some(prefix) = implied_by(&base.join(&listed.key))
                 && !prefix.starts_with(&base)
             {
@@ -189,16 +195,25 @@ fn walk(
         // The listing comes first, because it triggers an automount.
         let listed = files.list(&path).and_then(|entries| {
             let stat = files.volume().is_none().then(|| files.stat(&path));
-            Ok((entries, stat.transpose()?.map(|it| it.dev)))
+            Ok((entries, stat.transpose()?.map(|it| it.identity())))
         });
-        let (entries, device) = match listed {
+        let (entries, identity) = match listed {
             Ok(listed) => listed,
-            Err(error) if is_absent(&error) || on_error == Unreadable::Skip => continue,
+            Err(error) if is_absent(&error) => continue,
+            Err(_) if on_error == Unreadable::Skip => {
+                let skipped = Listed {
+                    unlisted: Some(path),
+                    ..Listed::default()
+                };
+                send.blocking_send(Ok(skipped)).ok()?;
+                continue;
+            }
             Err(error) => return send.blocking_send(Err(unreadable(&path, &error))).ok(),
         };
-        if outer.is_some() && outer != device {
+        let device = identity.map(|(device, _)| device);
+        if outer.is_some() && (outer != device || is_mount_point(&path)) {
             let mount = Listed {
-                mount: Some(path.clone()),
+                mount: identity.map(|it| (path.clone(), it)),
                 ..Listed::default()
             };
             send.blocking_send(Ok(mount)).ok()?;
@@ -216,6 +231,7 @@ fn walk(
             } else {
                 send.blocking_send(Ok(Listed {
                     mount: None,
+                    unlisted: None,
                     is_lossy: !path.ends_with(&key),
                     is_link: kind == FileType::Symlink,
                     key,
@@ -226,4 +242,10 @@ fn walk(
         }
     }
     Some(())
+}
+
+/// A bind mount may have the device of its parent. Linux reports mount points since 5.8.
+fn is_mount_point(path: &Path) -> bool {
+    let found = rustix::fs::statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
+    found.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }

@@ -11,8 +11,9 @@ pub(super) enum View {
     /// It is not served by heliofs.
     Plain,
     Volume(Location),
-    /// It may be any directory of any volume or mirror.
-    Unknown,
+    /// It may be any directory of any volume or mirror. The text identifies the mount, or the
+    /// gateway and its bucket.
+    Unknown(Option<String>),
 }
 
 impl View {
@@ -102,7 +103,7 @@ pub(super) fn decide<'a>(
             {
                 return Err(Hazard::OwnObjects(role, prefix));
             }
-            if deletes && other.views.contains(&View::Unknown) {
+            if deletes && other.views.iter().any(|it| matches!(it, View::Unknown(_))) {
                 return Err(Hazard::Unknown(role.other()));
             }
             let may_be_own = other.views.iter().any(|it| it.may_be_of(&prefix.owner));
@@ -123,10 +124,12 @@ fn compare(role: Role, ours: &View, theirs: &View, loses: bool) -> Result<(), Ha
         }
         _ if !loses => Ok(()),
         (View::Plain, _) | (_, View::Plain) => Ok(()),
-        (_, View::Unknown) => Err(Hazard::Unknown(role.other())),
+        // One client cannot be its own mirror, and it shows a probe at once.
+        (View::Unknown(Some(a)), View::Unknown(Some(b))) if a == b => Ok(()),
+        (_, View::Unknown(_)) => Err(Hazard::Unknown(role.other())),
         // A probe reveals an overlap with a volume that is up to date.
         (_, View::Volume(it)) if !it.is_mirror => Ok(()),
-        (View::Unknown, _) => Err(Hazard::Unknown(role)),
+        (View::Unknown(_), _) => Err(Hazard::Unknown(role)),
         (View::Volume(it), _) if theirs.is_of(&it.origin) => Err(Hazard::Mirror(role.other())),
         (View::Volume(_), View::Volume(_)) => Ok(()),
     }
@@ -176,7 +179,7 @@ mod tests {
         // The rows are the sources, and the columns are the same views as destinations.
         let table = [
             (View::Plain, "... ... ... ... ... ... ..."),
-            (View::Unknown, "... .?? ..? ..? ..? .?? .??"),
+            (View::Unknown(None), "... .?? ..? ..? ..? .?? .??"),
             (volume(b'a', 0, &[1]), "... .?. NNN NNN NNN .M. ..."),
             (volume(b'a', 0, &[2, 1]), "... .?. NNN NNN ... .M. ..."),
             (volume(b'a', 0, &[3, 1]), "... .?. NNN ... NNN .M. ..."),
@@ -193,7 +196,7 @@ mod tests {
     #[test]
     fn a_volumes_objects_are_deleted_only_on_request_and_never_for_its_own_files() {
         let (own, another) = (volume(b'a', 0, &[1]), volume(b'b', 0, &[1]));
-        let others = [View::Plain, View::Unknown, own, another].map(|it| shows(&it));
+        let others = [View::Plain, View::Unknown(None), own, another].map(|it| shows(&it));
         let a = || Owner::Origin("a".to_owned());
         for (directory, owner, is_included, from, to) in [
             ("", a(), false, ".X. .?? OOO .X.", "..X .?? OOO ..X"),
@@ -225,5 +228,11 @@ mod tests {
             let row = others.each_ref().map(|it| verdicts(it, &bucket));
             assert_eq!(row.join(" "), to, "to {:?}", bucket.prefixes);
         }
+    }
+
+    #[test]
+    fn a_mount_of_an_earlier_release_is_not_its_own_mirror() {
+        let [a, b] = ["50", "51"].map(|it| shows(&View::Unknown(Some(it.to_owned()))));
+        assert_eq!([verdicts(&a, &a), verdicts(&a, &b)], ["...", ".??"]);
     }
 }

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::io;
 
+use blockstore::object::marker::MARKER_NAME;
 use rustix::fs::FileType;
 
 use super::attributes::Attributes;
@@ -11,6 +12,8 @@ use super::links::FirstName;
 use super::node::{Node, same_version};
 use super::{Change, Outcome, Run, content, doing, show};
 use crate::sync::files::{File, Identity};
+use crate::sync::marker;
+use crate::sync::place::PIECE;
 
 /// How often a file is copied before it counts as failed because it keeps changing.
 const ATTEMPTS: u32 = 3;
@@ -56,7 +59,9 @@ impl Entry<'_> {
         let group = self.run.links.group(&source);
         let mut first = group.as_ref().map(|group| group.lock());
         let mut existing = self.directory.existing(self.name)?;
-        if self.is_left_alone(&source, existing.as_ref()) {
+        if self.is_left_alone(&source, existing.as_ref())
+            || self.keeps_marker(&source, existing.as_ref())?
+        {
             return Ok(Outcome::default());
         }
         if existing.take_if(|it| it.stat.is_dir()).is_some() {
@@ -80,6 +85,18 @@ impl Entry<'_> {
         existing.map_or(self.run.options.rules.existing, |existing| {
             self.run.protects(existing, source)
         })
+    }
+
+    fn keeps_marker(&self, source: &Node, existing: Option<&Node>) -> io::Result<bool> {
+        let Some(existing) = existing.filter(|_| self.name == MARKER_NAME) else {
+            return Ok(false);
+        };
+        let read = |node: &Node| match node.kind() {
+            FileType::RegularFile => node.open()?.read(0, node.stat.len.min(PIECE) as usize),
+            _ => Ok(bytes::Bytes::new()),
+        };
+        let key = show(&self.directory.path.join(self.name));
+        Ok(marker::stays(&key, &read(existing)?, &read(source)?))
     }
 
     /// Makes this entry another name of the copy that `first` describes.

@@ -7,12 +7,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::PathBuf;
 
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::{geteuid, setfsgid, setfsuid};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 
 use super::*;
 use crate::progress::Silent;
-use crate::sync::{Rules, Summary};
+use crate::sync::{Job, Rules, Summary};
 
 const NOBODY: u32 = 65534;
 
@@ -32,11 +33,15 @@ impl Trees {
         Self { root, from, to }
     }
 
-    async fn prepare(&self, options: Options, preserve: Preserve) -> Result<PreservingJob> {
-        let [from, to] = [&self.from, &self.to].map(|path| Endpoint {
+    fn ends(&self) -> [Endpoint; 2] {
+        [&self.from, &self.to].map(|path| Endpoint {
             url: path.display().to_string(),
             ..Endpoint::default()
-        });
+        })
+    }
+
+    async fn prepare(&self, options: Options, preserve: Preserve) -> Result<PreservingJob> {
+        let [from, to] = self.ends();
         PreservingJob::prepare(&from, &to, options, preserve).await
     }
 
@@ -556,4 +561,74 @@ async fn a_job_that_cannot_be_meant_is_rejected_before_anything_is_created() {
 fn a_path_is_shown_in_one_line_whatever_its_bytes_are() {
     let path = Path::new(OsStr::from_bytes(b"caf\xc3\xa9/caf\xe9\n"));
     assert_eq!(show(path), r"café/caf\xe9\n");
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn neither_job_deletes_the_copies_of_a_mount_that_disappears_from_the_source() {
+    for (flags, is_removed) in [
+        (MsFlags::empty(), false),
+        (MsFlags::empty(), true),
+        (MsFlags::MS_BIND, false),
+    ] {
+        let trees = Trees::with(&["a", "d/mnt/", "../disk/"]);
+        add(&trees.to, &["d/mnt/e/kept", "d/old"]);
+        let (disk, point) = (trees.root.path().join("disk"), trees.from.join("d/mnt"));
+        mount(Some(&disk), &point, Some("tmpfs"), flags, None::<&str>).unwrap();
+        add(&point, &["e/kept"]);
+        let [from, to] = trees.ends();
+        let plain = Job::prepare(&from, &to, options(deleting())).await;
+        let preserving = trees
+            .prepare(options(deleting()), Preserve::default())
+            .await;
+        umount2(&point, MntFlags::MNT_DETACH).unwrap();
+        if is_removed {
+            fs::remove_dir(&point).unwrap();
+        }
+        let (plain, preserving) = (plain.unwrap(), preserving.unwrap());
+        let cancel = CancellationToken::new();
+        for report in [
+            plain.run(Arc::new(Silent), |_, _| Ok(()), &cancel).await,
+            preserving
+                .run(Arc::new(Silent), |_, _| Ok(()), &cancel)
+                .await,
+        ] {
+            let failed = failures(&report.summary).concat();
+            assert!(failed.contains("d/mnt in SRC was unmounted"), "{report:?}");
+        }
+        assert!(trees.to.join("d/mnt/e/kept").exists() && !trees.to.join("d/old").exists());
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_deleted_below_a_directory_that_the_checks_could_not_list() {
+    act_as(NOBODY);
+    let trees = Trees::with(&["closed/v/a"]);
+    add(&trees.to, &["closed/v/.heliofs-volume", "old"]);
+    chmod(trees.to.join("closed"), 0o100);
+    let summary = trees.sync(deleting()).await;
+    act_as(0);
+    assert!(
+        failures(&summary)
+            .concat()
+            .contains("could not list closed")
+    );
+    assert!(trees.to.join("closed/v/.heliofs-volume").exists() && !trees.to.join("old").exists());
+}
+
+#[tokio::test]
+async fn a_marker_is_replaced_unless_it_has_another_uuid() {
+    let (source, replica) = (r#"{"uuid":"a"}"#, r#"{"uuid":"a-1-2"}"#);
+    for (before, after) in [
+        (replica, replica),
+        (r#"{ "uuid":"a" }"#, source),
+        ("damaged", source),
+    ] {
+        let trees = Trees::with(&["../to/"]);
+        let [from, to] = [&trees.from, &trees.to].map(|it| it.join(".heliofs-volume"));
+        fs::write(from, source).unwrap();
+        fs::write(&to, before).unwrap();
+        assert_eq!(trees.sync(Rules::default()).await.failed, 0);
+        assert_eq!(fs::read_to_string(to).unwrap(), after);
+    }
 }

@@ -128,6 +128,9 @@ impl Run {
         let Some(source) = parent.source.child(name).map_err(doing("open it"))? else {
             return Ok(Err(Outcome::lost()));
         };
+        // The descriptor keeps showing this file system, even after a lazy unmount.
+        self.cautions
+            .check_mount(&parent.path.join(name), Some(source.identity()))?;
         if !source.stat.is_dir() {
             return Err(io::Error::other("it is no longer a directory"));
         }
@@ -239,6 +242,17 @@ impl Run {
         };
         if self.stop.is_cancelled() || !self.keeps(path, node.stat.is_dir()) {
             return Ok(false);
+        }
+        self.cautions.check_mount(path, None)?;
+        if let Some(above) = path
+            .ancestors()
+            .find(|it| self.cautions.unlisted.contains(*it))
+        {
+            let why = format!(
+                "the checks before a deletion could not list {}",
+                show(above)
+            );
+            return Err(io::Error::other(why));
         }
         let mut flags = AtFlags::empty();
         if node.stat.is_dir() {
