@@ -696,4 +696,37 @@ mod tests {
             assert_eq!(fs::read_dir(to).unwrap().count(), 1);
         }
     }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_move_follows_a_link_to_a_directory_unless_that_shows_the_source() {
+        use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+        for (target, is_kept) in [("export/d", true), ("disk", false)] {
+            let root = tempfile::tempdir().unwrap();
+            let at = |path| root.path().join(path);
+            let (tmpfs, overlay, flags) = (Some("tmpfs"), Some("overlay"), MsFlags::empty());
+            mount(tmpfs, root.path(), tmpfs, flags, None::<&str>).unwrap();
+            for directory in ["from/d", "to", "disk", "export", "lower", "work"] {
+                fs::create_dir_all(at(directory)).unwrap();
+            }
+            fs::write(at("from/d/only"), "content").unwrap();
+            std::os::unix::fs::symlink(at(target), at("to/d")).unwrap();
+            // Like a network mount, an overlay shows the source on another device.
+            let layers = format!(
+                "lowerdir={0}/lower,upperdir={0}/from,workdir={0}/work",
+                root.path().display()
+            );
+            mount(overlay, &at("export"), overlay, flags, Some(&*layers)).unwrap();
+            let mut options = Options::default();
+            options.rules.delete_src = true;
+            let job = prepare(root.path(), options).await.unwrap();
+            let report = job
+                .run(Arc::new(Silent), |_, _| Ok(()), &CancellationToken::new())
+                .await;
+            let found = [at("from/d/only").exists(), at("disk/only").exists()];
+            umount2(root.path(), MntFlags::MNT_DETACH).unwrap();
+            assert_eq!(found, [is_kept, !is_kept], "{report:?}");
+        }
+    }
 }

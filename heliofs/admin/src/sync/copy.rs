@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 
 use super::marker;
-use super::overlap::Cautions;
+use super::overlap::{Cautions, Ends};
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step};
-use super::tree::Tree;
+use super::tree::{Link, Tree};
 
 /// S3 takes 10,000 parts; room for a source that grew.
 const PARTS_MAX: u64 = 9_000;
@@ -160,9 +160,19 @@ impl Copier {
     async fn check_links(&self, key: &str, is_copied: bool) -> Result<(), Trouble> {
         let distrusts = self.cautions.distrusts_links;
         let why = match self.destination.tree() {
-            Some(tree) if tree.is_linked(key, distrusts).await? => {
-                "a symbolic link in DST may lead to this same file"
-            }
+            Some(tree) => match tree.link(key).await? {
+                None => return Ok(()),
+                // The listings follow no such link, so the checks have not seen where it leads.
+                Some(Link::Directory { may_be_in_volume }) if !(distrusts && may_be_in_volume) => {
+                    let ends = Ends {
+                        source: &self.source,
+                        destination: &self.destination,
+                    };
+                    let directory = key.trim_end_matches(|it| it != '/');
+                    return Ok(Box::pin(ends.probe(directory, directory)).await?);
+                }
+                Some(_) => "a symbolic link in DST may lead to this same file",
+            },
             None if distrusts && !is_copied => {
                 "DST may be only a link to this file; add --force-update"
             }

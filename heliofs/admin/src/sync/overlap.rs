@@ -307,7 +307,7 @@ impl Ends<'_> {
     }
 
     /// Fails if a directory of the source and one of the destination are the same.
-    async fn probe(&self, in_source: &str, in_destination: &str) -> Result<()> {
+    pub(super) async fn probe(&self, in_source: &str, in_destination: &str) -> Result<()> {
         let name = probe_name();
         let (sought, key) = (
             format!("{in_source}{name}"),

@@ -66,6 +66,12 @@ pub(super) fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | NotADirectory | InvalidFilename)
 }
 
+/// What a symbolic link on the way to a file stands for.
+pub(super) enum Link {
+    File,
+    Directory { may_be_in_volume: bool },
+}
+
 impl Tree {
     pub(crate) fn new(files: Files, root: PathBuf) -> Self {
         Self {
@@ -283,21 +289,20 @@ impl Tree {
             .await
     }
 
-    /// Whether the file is a symbolic link. With `in_volume`, a link among the directories of `key`
-    /// counts too, if the file may be in a volume.
-    pub(crate) async fn is_linked(&self, key: &str, in_volume: bool) -> io::Result<bool> {
+    /// The last symbolic link among the names of `key`.
+    pub(super) async fn link(&self, key: &str) -> io::Result<Option<Link>> {
         let (file, names) = (self.at(self.path(key)), key.split('/').count());
         let check = move |files: &Files| {
-            for path in file
-                .root
-                .ancestors()
-                .take(if in_volume { names } else { 1 })
-            {
+            if files.is_link(&file.root)? {
+                return Ok(Some(Link::File));
+            }
+            for path in file.root.ancestors().take(names).skip(1) {
                 if files.is_link(path)? {
-                    return Ok(path == file.root || files.volume().is_some() || file.is_on_fuse());
+                    let may_be_in_volume = files.volume().is_some() || file.is_on_fuse();
+                    return Ok(Some(Link::Directory { may_be_in_volume }));
                 }
             }
-            Ok(false)
+            Ok(None)
         };
         self.files.run(check).await
     }
