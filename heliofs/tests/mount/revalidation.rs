@@ -212,8 +212,10 @@ os.execv(sys.argv[1], sys.argv[1:])
 #[ignore = "needs root and FUSE"]
 fn locks_revalidate_and_flush_in_a_sandbox_that_forbids_close_range() {
     let cluster = cluster();
+    let sandbox = cluster.directory.join("sandbox.py");
+    std::fs::write(&sandbox, WITHOUT_CLOSE_RANGE).unwrap();
     let confined = Mount::wrapped(
-        &["python3", "-c", WITHOUT_CLOSE_RANGE],
+        &["python3", sandbox.to_str().unwrap()],
         &cluster,
         "vol",
         &[],
