@@ -93,7 +93,7 @@ pub enum MountError {
     DataLost(Vec<Unstored>),
     /// The staging folder can't be used.
     #[error(
-        "{0}: give this mount a cache directory of its own with `--cache-dir`, or mount without `--writeback`"
+        "{0}: if an earlier mount is still flushing, wait until it has exited; otherwise give this mount a cache directory of its own with `--cache-dir`, or mount without `--writeback`"
     )]
     Staging(String),
     /// What an earlier mount has staged can't be taken over; it stays where it is.

@@ -158,6 +158,10 @@ fn store(note: &MountNote, options: &Options, json: bool) -> Outcome<bool> {
             see_log(note)
         ))),
         Err(error) if control::takes_none(&error) => Ok(false),
+        Err(error) if control::is_no_answer(&error) => Err(Failure::new(format!(
+            "{shown} stays mounted: its worker ended before it had flushed all data"
+        ))
+        .hint(format_args!("run the command again{}", see_log(note)))),
         Err(error) => Err(Failure::new(format!(
             "{shown} stays mounted: process {}, which serves it, did not confirm that all data is flushed: {error}",
             note.pid

@@ -168,3 +168,12 @@ fn a_mount_whose_last_worker_crashes_too_names_the_lost_inodes() {
     assert_gives_up(&mut mount, &format!("closed files: inodes {ino}\n"));
     assert_rejects_writes(&mount);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_that_stages_data_and_gives_up_says_that_its_cache_directory_is_needed() {
+    let cluster = cluster();
+    let mut mount = Mount::of(&cluster, VOLUME, &["--writeback"]);
+    crash_workers(&mount, 5);
+    assert_gives_up(&mut mount, "mount again with the same cache directory");
+}

@@ -8,7 +8,7 @@ use fuse_client::mount::handoff::Snapshot;
 
 use super::Keeper;
 use super::child::End;
-use crate::service::mount::messages::{CLOSED_DATA, DEVICE, JOURNAL, READER};
+use crate::service::mount::messages::{CLOSED_DATA, DEVICE, JOURNAL, READER, STAGING_LOCK};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::target::mounts::MountNote;
 
@@ -56,8 +56,13 @@ impl Keeper {
 
     /// How the keeper ends after a worker has exited with `status` by its own decision.
     pub(super) fn outcome(&mut self, status: u8) -> Outcome<u8> {
+        let saved = if self.kept.descriptors.contains_key(STAGING_LOCK) {
+            "its changes were flushed or staged, so mount again with the same cache directory"
+        } else {
+            "its changes were flushed"
+        };
         match self.given_up.take() {
-            Some(failure) if status == 0 => Err(extended(&failure, "its changes were flushed")),
+            Some(failure) if status == 0 => Err(extended(&failure, saved)),
             // A worker that fails has named the lost files itself.
             _ => Ok(status),
         }
