@@ -14,6 +14,7 @@ pub mod clock;
 pub mod error;
 pub mod ids;
 pub mod input;
+pub mod inline;
 pub mod limits;
 pub mod packing;
 pub mod planted;

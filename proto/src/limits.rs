@@ -59,6 +59,9 @@ pub const CORE_LEVEL_SAFE_CLOSE: u32 = 13;
 /// ACLs or directory tokens, small appends can be committed inline, and a volume can have a backup.
 pub const CORE_LEVEL_FAST_PATHS: u32 = 14;
 
+/// From this feature version on, inline data can be encrypted, and a batch can carry inline data.
+pub const CORE_LEVEL_SMALL_DATA: u32 = 15;
+
 /// The most backup marks, and the most held dumps, that a volume can have. They share one record.
 pub const MOMENTS_MAX: usize = 1000;
 
