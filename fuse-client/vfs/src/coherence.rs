@@ -585,9 +585,6 @@ impl Watcher for Coherence {
             self.cache.put_attr(self.cache.generation(), attr, at);
         }
         self.ahead.outdated(ino);
-        if invalidation.time_sliced {
-            self.ahead.lock().slices.offered(ino, Instant::now());
-        }
         let mut drops_pages = invalidation.content;
         let is_about_it = invalidation.content || invalidation.attr;
         if is_about_it && let Some(inode) = self.inodes.get(ino) {

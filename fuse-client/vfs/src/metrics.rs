@@ -101,8 +101,6 @@ pub struct Metrics {
     pub ahead_batches: IntCounter,
     /// Those of them that did not, and will not.
     pub ahead_lost: IntCounter,
-    /// Time slices of directory delegations that were granted.
-    pub(crate) time_slices: IntCounter,
     /// Losses of a file's acknowledged data, by [`Cause`].
     data_lost: [IntCounter; Cause::ALL.len()],
     /// Records in `staging/conflicts`.
@@ -149,6 +147,10 @@ impl Metrics {
             "Times that a file's acknowledged data was lost, by reason",
         );
         let lost = registered(registry, IntCounterVec::new(lost, &["reason"])?)?;
+        counter(
+            "heliofs_fuse_time_slices_total",
+            "Always 0. It remains for dashboards of release 0.2.0.",
+        )?;
         Ok(Self {
             // Every series starts at 0, or `increase` would miss the first loss.
             data_lost: Cause::ALL.map(|cause| lost.with_label_values(&[cause.label()])),
@@ -211,10 +213,6 @@ impl Metrics {
             ahead_lost: counter(
                 "heliofs_fuse_ahead_lost_total",
                 "Deferred operations that were acknowledged and then lost",
-            )?,
-            time_slices: counter(
-                "heliofs_fuse_time_slices_total",
-                "Time slices received of directories in which several mounts create files",
             )?,
         })
     }

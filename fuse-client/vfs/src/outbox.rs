@@ -3,12 +3,11 @@
 //!
 //! - `turn`: waits for a place in the queue of [`crate::deferred`]
 //! - `send`: sends deferred operations, in one session after the other; `holding`: asks for directories where that pays
-//! - `inodes`: reserves inodes for deferred creates; `slices`: takes turns with other mounts in one directory
+//! - `inodes`: reserves inodes for deferred creates
 
 mod holding;
 mod inodes;
 mod send;
-mod slices;
 mod turn;
 
 use std::collections::HashMap;
@@ -121,7 +120,6 @@ impl Outbox {
             directories.extend(held.or(cached.map(|(attr, _)| attr.parent)));
         }
         ahead.lock().wishes.proposing(&directories);
-        ahead.lock().slices.proposing(op, &directories);
         let proposing = guard(directories.clone(), |it| ahead.lock().wishes.proposed(&it));
         if !ahead.lock().is_idle() {
             directories.extend(self.moved_directories(op));

@@ -6,7 +6,6 @@ mod files;
 mod late;
 mod settings;
 mod shared;
-mod slices;
 
 use crate::support;
 

@@ -13,7 +13,7 @@ mod missing;
 mod order;
 mod outage;
 mod reports;
-mod slices;
+mod shared;
 mod space;
 mod staged;
 mod terms;
@@ -208,7 +208,7 @@ impl Scene {
             Self::CrossedRemovals => terms::crossed_removals(&cluster, &a, &b).await,
             Self::FenceLapses => terms::fence_lapses(&cluster, &a, &b).await,
             Self::FencedClose => terms::fenced_close(&cluster, &a, &b).await,
-            Self::SharedCreates => slices::shared_creates(&cluster, &a, &b).await,
+            Self::SharedCreates => shared::shared_creates(&cluster, &a, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));

@@ -80,8 +80,6 @@ pub(crate) enum Variant {
     Uncounted,
     /// A mount ignores the fence lease.
     Unfenced,
-    /// A time slice continues the previous listing although an entry has been renamed since.
-    MissedRename,
 }
 
 impl Variant {

@@ -94,7 +94,6 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("shared-fate", Some("rejected-name"), "closes"),
         ("hollow-sync", Some("crash-after-sync"), "closes"),
         ("uncounted", Some("rejected-data"), "losses"),
-        ("missed-rename", Some("shared-creates"), "histories"),
     ] {
         let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
         let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
@@ -345,6 +344,6 @@ fn a_lapsed_fence_lease_ends_the_deferring_and_loses_nothing() {
 }
 
 #[test]
-fn mounts_that_take_turns_in_one_directory_miss_no_name_and_lose_no_file() {
+fn mounts_that_create_in_one_directory_miss_no_name_and_lose_no_file() {
     holds("shared-creates", 300);
 }

@@ -185,17 +185,12 @@ impl Interest {
 
     /// Whether another stream than `by` was told of the inode `within` the last seconds.
     pub fn is_asked_about(&self, ino: u64, by: StreamId, within: Duration) -> bool {
-        self.askers(ino, within).any(|stream| stream != by)
-    }
-
-    /// The streams that were told of the inode `within` the last seconds.
-    pub(crate) fn askers(&self, ino: u64, within: Duration) -> impl Iterator<Item = StreamId> {
-        let holders = self.inodes.peek(&ino).into_iter().flatten();
-        let recent = holders.filter(move |holder| {
-            self.streams.contains(&holder.stream)
+        let mut holders = self.inodes.peek(&ino).into_iter().flatten();
+        holders.any(|holder| {
+            holder.stream != by
+                && self.streams.contains(&holder.stream)
                 && u64::from(self.second.saturating_sub(holder.second)) <= within.as_secs()
-        });
-        recent.map(|holder| holder.stream)
+        })
     }
 
     /// Everybody but `by` is to forget what he knows of the inode. They stay told: an answer that is on its way is
@@ -204,37 +199,11 @@ impl Interest {
         &mut self,
         ino: u64,
         by: Option<StreamId>,
-        send: impl FnMut(StreamId, v1::Invalidation),
-    ) {
-        self.drop_copies_for_slice(ino, by, &[], send);
-    }
-
-    /// Like [`Interest::drop_copies`], but the `members` of the directory's time slices keep its
-    /// names, because the holder removes none.
-    pub(crate) fn drop_copies_for_slice(
-        &mut self,
-        ino: u64,
-        by: Option<StreamId>,
-        members: &[StreamId],
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
         let mut send = |stream, what| {
             if Some(stream) != by && self.streams.contains(&stream) {
-                let attr_only = v1::Invalidation {
-                    ino,
-                    attr: true,
-                    time_sliced: true,
-                    ..Default::default()
-                };
-                let is_member = members.contains(&stream);
-                send(
-                    stream,
-                    if is_member {
-                        attr_only
-                    } else {
-                        everything(ino, what)
-                    },
-                );
+                send(stream, everything(ino, what));
             }
         };
         for (stream, _) in &self.followers {
@@ -242,7 +211,7 @@ impl Interest {
         }
         for holder in self.inodes.peek_mut(&ino).into_iter().flatten() {
             send(holder.stream, holder.what);
-            holder.has_dropped = Some(holder.stream) != by && !members.contains(&holder.stream);
+            holder.has_dropped = Some(holder.stream) != by;
         }
     }
 

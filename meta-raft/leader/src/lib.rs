@@ -4,7 +4,7 @@
 //! - what it is given: [`Records`] to read, a [`Node`] that commits, the [`Caller`] of a stream, and what was applied ([`observer`])
 //! - [`Leader`]: all of it; `attach`: a session begins or comes back; `stream`: its requests; [`outbox`]: what leaves on it
 //! - [`hub`]: all volumes' soft state, while this node leads; [`soft`]: one volume's
-//! - [`locks`], [`opens`], [`recalls`], `read_leases`, `slices`, [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
+//! - [`locks`], [`opens`], [`recalls`], `read_leases`, [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
 //! - [`gather`]: gets in what mounts hold back
 //! - [`reads`]: answers from a view, and what they tell; `summary`: the one read that takes long
 //! - [`confined`]: what a token shows that opens one directory
@@ -34,7 +34,6 @@ mod read_leases;
 pub mod reads;
 pub mod recalls;
 mod records;
-mod slices;
 pub mod soft;
 pub mod status;
 mod stream;

@@ -149,11 +149,7 @@ impl Recalls {
 
     /// Whether another session than `session` waits for the inode.
     pub(crate) fn is_wanted_against(&self, session: u64, ino: u64) -> bool {
-        self.wanting(ino).iter().any(|one| *one != session)
-    }
-
-    /// The sessions that wait for the inode.
-    pub(crate) fn wanting(&self, ino: u64) -> &[u64] {
-        self.wanted.get(&ino).map_or(&[], Vec::as_slice)
+        let mut sessions = self.wanted.get(&ino).into_iter().flatten();
+        sessions.any(|one| *one != session)
     }
 }

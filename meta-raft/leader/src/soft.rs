@@ -22,7 +22,6 @@ use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
 use crate::read_leases::ReadLeases;
 use crate::recalls::Recalls;
-use crate::slices::Slices;
 
 pub(crate) mod confirming;
 mod earlier;
@@ -31,7 +30,6 @@ mod holding;
 mod leasing;
 mod locking;
 mod opening;
-mod slicing;
 mod storing;
 mod telling;
 #[cfg(test)]
@@ -178,7 +176,6 @@ pub struct Soft {
     opens: Opens,
     pub(crate) recalls: Recalls,
     pub(crate) read_leases: ReadLeases,
-    pub(crate) slices: Slices,
     /// The last command that moved extents without changing their files.
     relocated: Position,
     /// By inode.
@@ -226,7 +223,6 @@ impl Soft {
             opens: Opens::default(),
             recalls: Recalls::default(),
             read_leases: ReadLeases::new(inodes_told_max),
-            slices: Slices::default(),
             relocated: Position::START,
             earlier: HashMap::new(),
             calls: 0,
@@ -386,7 +382,6 @@ impl Soft {
         self.interest
             .tick(now.saturating_duration_since(self.grace.began()));
         self.read_leases.prune(now);
-        self.slices.prune(now);
         let rested = self.resting && self.grace.may_reap(now);
         if rested {
             self.resting = false;

@@ -8,7 +8,6 @@ pub(crate) mod mutation;
 mod reclaim;
 mod reveal;
 mod round;
-mod slices;
 mod subtree;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -232,8 +231,6 @@ impl SessionStream {
                     let lease = returned.lease.unwrap_or_default();
                     if let Some(mut soft) = self.soft() {
                         soft.return_lease(self.session, lease);
-                        soft.slices
-                            .returned(lease.ino, self.session, Instant::now());
                     }
                 }
                 Body::ReturnReadLease(returned) => {
@@ -296,9 +293,6 @@ impl SessionStream {
                 Body::Maintain(ask) => begin_chore(Chore::Maintain(ask)),
                 Body::Summary(ask) => {
                     work.begin(weight, self.clone().summary(id, weight, ask.ino).boxed())
-                }
-                Body::ReadDir(ask) if ask.time_slice => {
-                    work.begin(weight, self.clone().time_slice(id, ask, wishes).boxed());
                 }
                 body @ (Body::Lookup(_)
                 | Body::GetAttr(_)

@@ -4,8 +4,6 @@
 //! of its names are pinned in the name cache, whatever becomes of them is decided here, and programs are answered at once. The changes wait in
 //! [`State::queue`], leave in batches, one batch at a time, and take effect in the order in which they were answered.
 //!
-//! A directory that is leased for a time slice ([`slices`]) is the exception: only the files that were created in that slice are pinned.
-//!
 //! Pure but for the clock that is handed in: sending, waiting and giving leases back are the outbox's matter.
 //!
 //! An inode in here has exactly one name, in a leased directory (or is a leased directory). Its attributes are known here
@@ -13,7 +11,6 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -35,7 +32,6 @@ pub use super::queue::Queued;
 
 mod changes;
 pub(crate) mod holding;
-pub(crate) mod slices;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -66,8 +62,6 @@ struct Directory {
     /// Others may have used it before it was leased.
     was_shared: bool,
     terms: v1::Terms,
-    /// During a time slice, the names that may have existed before it.
-    earlier_names: Option<Arc<slices::KnownNames>>,
 }
 
 #[derive(Debug)]
@@ -104,7 +98,6 @@ pub struct State {
     pub(crate) ledger: Arc<Ledger>,
     /// Which directories are worth asking for.
     pub(crate) wishes: holding::Wishes,
-    pub(crate) slices: slices::Slices,
     limits: terms::Limits,
     /// The number of the newest operation that removes a name.
     last_removal: u64,
@@ -543,20 +536,16 @@ impl State {
             return Plan::Wait;
         }
         let found = self.pins.get(parent, name).map(|entry| entry.ino);
-        if found.is_none() && self.may_predate_slice(parent, name) {
-            return Plan::Usual;
-        }
         self.use_directory(parent);
         Plan::Answered(found.map(|ino| (ino, self.known(ino))))
     }
 
     /// Of an entry of a leased directory's listing: what became of it, and its attributes as far as they are known here. `None`:
-    /// the directory is not leased, or the entry predates its time slice.
+    /// the directory is not leased.
     pub fn listed(&self, parent: u64, name: &[u8], ino: u64) -> Option<(Listed, Option<v1::Attr>)> {
         let entry = self.pins.read(parent, |it| it.get(name).copied())?;
         let node = self.nodes.get(&ino);
         let listed = match entry {
-            None if self.is_sliced(parent) => return None,
             Some(entry) if entry.ino == ino => Listed::Same,
             // Another file took the name, or it has another name now, which the page may not have.
             Some(_) => Listed::Moved,

@@ -23,8 +23,8 @@ pub(crate) type Entries = HashMap<Bytes, Entry>;
 
 pub(super) struct Pinned {
     pub(super) entries: Entries,
-    /// The position that the entries build on. `None` means that lookups must not use them: they
-    /// are those of a time slice, or another mount may have changed the directory.
+    /// The position that the entries build on. `None` means that another mount may have changed the
+    /// directory: its delegation is being returned, and lookups must not use it.
     pub(super) at: Option<Position>,
 }
 
@@ -77,13 +77,6 @@ impl Pins {
             },
         );
         self.names -= replaced.map_or(0, |it| it.entries.len());
-    }
-
-    /// The pinned entries are only some of the directory's, so lookups in the cache must not use them.
-    pub(crate) fn mark_partial(&mut self, ino: u64) {
-        if let Some(pinned) = self.cache.lock_shard(ino).pinned.get_mut(&ino) {
-            pinned.at = None;
-        }
     }
 
     /// Takes a directory's entries out of the cache. The leader may not know that this mount has

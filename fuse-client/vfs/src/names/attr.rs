@@ -42,7 +42,7 @@ impl Names {
                 generation,
             });
         }
-        if let Some((attr, at)) = self.outbox.ahead_in(ino, |ahead| ahead.attr(ino)).await? {
+        if let Some((attr, at)) = self.outbox.ahead(|ahead| ahead.attr(ino)).await? {
             return Ok(self.cx.entry(attr, at, generation));
         }
         self.outbox.settled(&[ino]).await?;

@@ -43,9 +43,7 @@ impl Names {
         check_name(name)?;
         let cache = &self.cx.coherence.cache;
         let generation = cache.generation();
-        let known = self
-            .outbox
-            .ahead_in(parent, |ahead| ahead.lookup(parent, name));
+        let known = self.outbox.ahead(|ahead| ahead.lookup(parent, name));
         match known.await? {
             Some((None, _)) => return Ok(Looked::Absent),
             Some((Some((_, Some(attr))), at)) => {
@@ -182,7 +180,7 @@ impl Names {
         let name = Bytes::copy_from_slice(check_name(name)?);
         self.outbox.hold_if_busy(&[parent]).await;
         let generation = self.cx.generation();
-        let plan = |ahead: &mut State| {
+        let made = self.outbox.ahead(|ahead| {
             let by = (caller, self.cx.clock.now());
             let made = ahead.create((parent, &name), &node, exclusive, by);
             if let (Plan::Answered(Ok(attr)), true) = (&made, open) {
@@ -190,15 +188,8 @@ impl Names {
                 self.cx.session().expect_open(Ino(attr.ino));
             }
             made
-        };
-        let ahead = &self.cx.coherence.ahead;
-        let made = if node.kind == FileKind::File && !exclusive {
-            ahead.lock().slices.create_begins(parent, Instant::now());
-            self.outbox.ahead_in(parent, plan).await?
-        } else {
-            self.outbox.ahead(plan).await?
-        };
-        if let Some((made, at)) = made {
+        });
+        if let Some((made, at)) = made.await? {
             let entry = Entry {
                 attr: made?,
                 at,
@@ -210,14 +201,13 @@ impl Names {
             exclusive,
             ..node.to_wire(parent, &name)
         };
-        let (session, began) = (self.cx.session(), Instant::now());
+        let session = self.cx.session();
         let changed = match self.propose_create(create.clone(), open, caller).await {
             Err(errno) if self.outbox.fits_soon(errno, parent, caller).await => {
                 self.propose_create(create, open, caller).await?
             }
             changed => changed?,
         };
-        ahead.lock().slices.create_took(began.elapsed());
         let entry = changed.entry(&self.cx)?;
         self.named(&changed, parent, &name, entry.attr.ino);
         if node.kind == FileKind::Directory {

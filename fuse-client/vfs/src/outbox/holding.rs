@@ -6,7 +6,7 @@
 use std::mem::take;
 use std::time::Instant;
 
-use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 use meta_client::Session;
 
@@ -14,7 +14,7 @@ use super::Outbox;
 use crate::context::{Changed, next_cookie};
 use crate::deferred::ahead::holding::ENTRIES_MAX;
 use crate::errno::FsResult;
-use crate::meta_cache::{Found, Generation};
+use crate::meta_cache::Found;
 
 impl Outbox {
     /// A directory was made in the usual way, by `session`: from here on its names are this mount's, if the lease came with it
@@ -55,10 +55,6 @@ impl Outbox {
     /// Returns those that were not used since the last call: others would wait for them if this mount died. Also those whose names are
     /// forgotten, so that they are listed again.
     pub(crate) fn return_unused(&self) {
-        let ahead = &self.cx.coherence.ahead;
-        if ahead.lock().give_back_idle_slices(Instant::now()) {
-            ahead.wake();
-        }
         let (mut held, cache) = (self.undeferred.lock(), &self.cx.coherence.cache);
         for (ino, _) in held.extract_if(|ino, used| !(take(used) && cache.is_complete(*ino))) {
             self.cx.session().return_directory(Ino(ino));
@@ -89,9 +85,6 @@ impl Outbox {
             if ahead.lock().is_leased(ino) || self.holds_undeferred(ino) || !self.cx.trusted() {
                 continue;
             }
-            if ahead.lock().slices.is_wanted(ino, now) {
-                continue;
-            }
             // The answer to the last change has told it.
             let Some((attr, _)) = self.cx.coherence.cache.attr(ino) else {
                 continue;
@@ -117,16 +110,12 @@ impl Outbox {
                 session.return_directory(Ino(ino));
             }
             state.wishes.asked_for(ino);
-            ahead.wake();
         }
         self.settled(&[ino]).await?;
         let (generation, listing) = (cache.generation(), cache.listing(ino));
         let (mut pages, mut entries, mut after) = (Vec::new(), 0, 0);
         let listed_at = loop {
             let Some((page, at)) = session.hold_page_on_terms(Ino(ino), after).await? else {
-                if self.cx.options.defer_names {
-                    ahead.lock().slices.contended(ino, Instant::now());
-                }
                 return Ok(());
             };
             self.cx.keep_page(generation, ino, &page, at);
@@ -139,31 +128,21 @@ impl Outbox {
                 None => break at,
             }
         };
+        // Under the lock: a recall, or the loss of the stream, is either seen here or finds the directory leased.
         let mut state = ahead.lock();
-        let is_current = self.is_current(&session, ino, (generation, listed_at));
+        let is_current = generation == cache.generation()
+            && self.cx.trusted()
+            && session.id() == self.cx.session().id()
+            && session.holds_directory(Ino(ino))
+            && cache.attr(ino).is_some_and(|(_, at)| at == listed_at);
         if is_current && !self.cx.options.defer_names {
             cache.listed(generation, ino, listing);
             self.undeferred.lock().insert(ino, true);
         } else if is_current && state.held(session.id(), pages) {
             tracing::debug!(ino, entries, "acquired a directory delegation");
             ahead.work.notify_one();
+            ahead.wake();
         }
         Ok(())
-    }
-
-    /// Whether a granted directory is still delegated, and unchanged since its listing. Call it with
-    /// the state locked: a recall or a lost stream is then either seen here or finds it leased.
-    pub(super) fn is_current(
-        &self,
-        session: &Session,
-        ino: u64,
-        (generation, listed_at): (Generation, Position),
-    ) -> bool {
-        let cache = &self.cx.coherence.cache;
-        generation == cache.generation()
-            && self.cx.trusted()
-            && session.id() == self.cx.session().id()
-            && session.holds_directory(Ino(ino))
-            && cache.attr(ino).is_some_and(|(_, at)| at == listed_at)
     }
 }

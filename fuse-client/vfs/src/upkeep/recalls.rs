@@ -68,7 +68,7 @@ impl Upkeep {
             let covered = self.cx.session().recall_covered();
             {
                 let mut state = ahead.lock();
-                state.wishes.returning(&directories);
+                state.wishes.proposing(&directories);
                 wanted.iter().for_each(|recall| state.returned(*recall));
             }
             ahead.wake();
@@ -82,8 +82,7 @@ impl Upkeep {
                 }
                 // Not before: the next grant would go back with them.
                 let ahead = &upkeep.cx.coherence.ahead;
-                ahead.lock().wishes.returned(&directories);
-                ahead.wake();
+                ahead.lock().wishes.proposed(&directories);
             });
         }
     }

@@ -49,7 +49,7 @@ fn assert_deferred(cluster: &Cluster, volume: &str, directory: &Path) {
     assert!(reservations < FILES / 2, "{reservations} closes waited");
 }
 
-pub(super) fn set_quota(cluster: &Cluster, volume: &str, subject: &[&str], limits: &[&str]) {
+fn set_quota(cluster: &Cluster, volume: &str, subject: &[&str], limits: &[&str]) {
     let url = cluster.volume_url(volume);
     cluster
         .run(&[&["quota", "set", &url], subject, limits].concat())

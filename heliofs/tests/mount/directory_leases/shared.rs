@@ -1,4 +1,4 @@
-//! Directories in which several mounts work at once, with operations that no time slice defers.
+//! Directories in which several mounts work at once, so that none of them has a delegation.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

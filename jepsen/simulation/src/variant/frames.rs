@@ -36,13 +36,6 @@ impl Forger {
             (Some(Variant::UnreportedOpen), _) => frame
                 .requests
                 .retain(|request| !matches!(request.body, Some(Body::Open(open)) if open.was_open)),
-            (Some(Variant::MissedRename), _) => {
-                for request in &mut frame.requests {
-                    if let Some(Body::ReadDir(ask)) = &mut request.body {
-                        ask.listed_seq = u64::MAX;
-                    }
-                }
-            }
             (Some(Variant::LateWaits), Some(_)) => *self = Self::default(),
             (Some(Variant::LateWaits), None) => self.queue(&mut frame.requests),
             _ => {}

@@ -390,6 +390,7 @@ impl Session {
     /// that may be missing from a listing up to the cookie `after`, made at `listed_seq`. The
     /// caller heeds the page's `terms`, and defers nothing but new files and their attributes.
     /// `None` means that it is denied. [`Session::return_directory`] ends the slice.
+    #[deprecated(note = "only nodes of release 0.2.0 grant time slices")]
     pub async fn time_slice(
         &self,
         ino: Ino,

@@ -45,11 +45,8 @@ impl Outdates {
         }
     }
 
-    /// The holder will change names without asking and, outside a time slice, permissions too.
-    pub(crate) fn by_delegating(directories: &[u64], is_time_slice: bool) -> Self {
-        if is_time_slice {
-            return Self::names_in(directories);
-        }
+    /// The holder will change names and permissions without asking.
+    pub(crate) fn by_delegating(directories: &[u64]) -> Self {
         let both = |&ino: &u64| [Cached::Names(ino), Cached::Permissions(ino)];
         Self::Known(directories.iter().flat_map(both).collect())
     }

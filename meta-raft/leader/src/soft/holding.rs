@@ -33,7 +33,7 @@ impl Soft {
     }
 
     /// Whether the session is granted holds of this kind of inode now.
-    pub(super) fn grants(&self, session: u64, kind: FileKind) -> bool {
+    fn grants(&self, session: u64, kind: FileKind) -> bool {
         let Some(known) = self.sessions.get(&session).filter(|it| !it.ending) else {
             return false;
         };

@@ -33,10 +33,7 @@ impl Soft {
             Some(Op::Hold(hold)) if !self.mirror => {
                 let holder = self.stream_of(hold.session);
                 for ino in &applied.reply.holds {
-                    let members = self.slices.members(*ino).filter(|_| hold.time_slice);
-                    let members: Vec<_> = members.filter_map(|it| self.stream_of(it)).collect();
-                    self.interest
-                        .drop_copies_for_slice(*ino, holder, &members, send);
+                    self.interest.drop_copies(*ino, holder, send);
                 }
                 Effects::held(&applied.reply.holds)
             }
@@ -50,7 +47,6 @@ impl Soft {
             }
         };
         self.outdate_read_leases(applied, &effects, now);
-        self.note_renames(applied);
         let send = invalidator(&self.streams, position);
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();

@@ -101,10 +101,7 @@ impl Wanted {
     pub(super) fn recall(&mut self, holds: &[Grant], at: Position) -> Vec<Returned> {
         let recall = |hold: &Grant| {
             self.add(hold.ino);
-            let mut soft = self.volume.soft();
-            soft.slices
-                .recalled_by(hold.ino, self.session, Instant::now());
-            soft.recall(*hold, at)
+            self.volume.soft().recall(*hold, at)
         };
         holds.iter().filter_map(recall).collect()
     }
@@ -113,9 +110,7 @@ impl Wanted {
 impl Drop for Wanted {
     fn drop(&mut self) {
         for ino in &self.inos {
-            let mut soft = self.volume.soft();
-            soft.recalls.unwant(self.session, *ino);
-            soft.slices.wake(*ino);
+            self.volume.soft().recalls.unwant(self.session, *ino);
         }
     }
 }
@@ -156,8 +151,8 @@ impl SessionStream {
         let (leader, volume) = (&self.leader, &self.volume);
         let (session, stream) = (self.session, self.stream);
         let (mut asking, mut directories) = (Vec::new(), Vec::new());
-        let (mut accepts_terms, mut time_slice) = (true, false);
-        for read in reads.iter_mut() {
+        let mut accepts_terms = true;
+        for read in reads {
             read.grant = 0;
             if let Body::ReadDir(ask) = &mut read.body
                 && std::mem::take(&mut ask.recalls_directories)
@@ -170,14 +165,6 @@ impl SessionStream {
                     if open.write && volume.soft().may_hold_file(session, open.ino) =>
                 {
                     open.ino
-                }
-                // It has its round to itself. The holder will remove no name without asking.
-                Body::ReadDir(ask) if ask.time_slice => {
-                    if !volume.soft().may_hold_slice(session, Instant::now()) {
-                        continue;
-                    }
-                    time_slice = true;
-                    ask.ino
                 }
                 Body::ReadDir(ask) if ask.hold && ask.after == 0 => {
                     let may_defer = |view: &&dyn View| match ask.accepts_terms {
@@ -213,7 +200,7 @@ impl SessionStream {
             session,
             inos,
             accepts_terms,
-            time_slice,
+            ..v1::Hold::default()
         });
         let hold = leader.node.propose(volume.id, hold);
         let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {
@@ -225,17 +212,8 @@ impl SessionStream {
                 *grant = reply.position.unwrap_or_default().seq;
             }
         }
-        // Only now is it sure that no rename can come between this look and the page.
-        for read in reads {
-            if let Body::ReadDir(ask) = &mut read.body
-                && ask.time_slice
-                && !(volume.soft().slices).continues_listing(ask.ino, ask.listed_seq)
-            {
-                ask.after = 0;
-            }
-        }
         if !directories.is_empty() {
-            let outdates = Outdates::by_delegating(&directories, time_slice);
+            let outdates = Outdates::by_delegating(&directories);
             volume.caches_dropped(session, outdates).await;
         }
         Ok(true)

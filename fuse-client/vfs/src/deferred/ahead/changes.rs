@@ -15,15 +15,7 @@ const SETGID: u32 = 0o2000;
 
 impl State {
     /// Whether a change of names in this directory may be answered; `Err`: what to do instead.
-    fn may_change(&self, directory: u64) -> Result<(), Plan<Result<v1::Attr, Errno>>> {
-        match self.is_sliced(directory) {
-            true => Err(Plan::Usual),
-            false => self.may_add(directory),
-        }
-    }
-
-    /// Like [`State::may_change`], for a new name.
-    fn may_add(&self, directory: u64) -> Result<(), Plan<Result<v1::Attr, Errno>>> {
+    fn may_change(&mut self, directory: u64) -> Result<(), Plan<Result<v1::Attr, Errno>>> {
         if !self.is_leased(directory) || self.is_fenced {
             return Err(Plan::Usual);
         }
@@ -97,7 +89,7 @@ impl State {
                 left.extend(directories.map(|it| it.ino));
                 entries.values().all(|entry| self.covers(*entry))
             });
-            if is_covered != Some(true) || self.is_sliced(ino) {
+            if is_covered != Some(true) {
                 return false;
             }
         }
@@ -112,15 +104,10 @@ impl State {
         exclusive: bool,
         (caller, now): (Caller, i64),
     ) -> Plan<Result<v1::Attr, Errno>> {
-        let kind = node.kind;
-        // Other hosts may use an exclusive create as a lock, which has to hold in a partition.
-        let is_plain = kind == FileKind::File && !exclusive;
-        if self.is_sliced(parent) && !is_plain || self.may_predate_slice(parent, name) {
-            return Plan::Usual;
-        }
-        if let Err(plan) = self.may_add(parent) {
+        if let Err(plan) = self.may_change(parent) {
             return plan;
         }
+        let kind = node.kind;
         if self.pins.get(parent, name).is_some() {
             return match exclusive || kind != FileKind::File {
                 true => Plan::Answered(Err(Errno::EXIST)),
@@ -180,9 +167,6 @@ impl State {
         });
         self.push(caller, time, op, vec![ino]);
         self.pins.insert(parent, name, Entry { ino, kind });
-        if self.is_sliced(parent) {
-            self.slices.create_deferred();
-        }
         let subdirectories = i32::from(is_directory);
         self.change_directory(parent, time, name.len() as i64, subdirectories);
         let made = Node {
@@ -233,9 +217,7 @@ impl State {
         }
         match (directory, entry.kind == FileKind::Directory) {
             // Whether it is empty is not known.
-            (true, true) if !self.is_leased(entry.ino) || self.is_sliced(entry.ino) => {
-                return Plan::Usual;
-            }
+            (true, true) if !self.is_leased(entry.ino) => return Plan::Usual,
             (true, true) if self.pins.read(entry.ino, Entries::is_empty) == Some(false) => {
                 return Plan::Answered(Err(FsError::NotEmpty.into()));
             }
@@ -342,7 +324,7 @@ impl State {
         if change.size.is_some() || change.mode.is_some() && symlink {
             return Plan::Usual;
         }
-        if self.is_fenced || self.is_sliced(ino) || !self.may_set(&attr, change) {
+        if self.is_fenced || !self.may_set(&attr, change) {
             return Plan::Usual;
         }
         if self.is_frozen() || self.queued() >= QUEUE_MAX {

@@ -11,7 +11,7 @@ use lru::LruCache;
 use super::{Directory, Entries, Entry, NAMES_MAX, Node, State};
 
 /// Changes that begin no further apart belong to one burst.
-pub(super) const BURST_GAP: Duration = Duration::from_millis(250);
+const BURST_GAP: Duration = Duration::from_millis(250);
 
 /// A directory is not asked for more often: somebody else may be at work there, or what is done there can't be answered ahead.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -36,17 +36,6 @@ struct Counted {
     asked: Option<Instant>,
 }
 
-/// Whether a request for a directory can be made.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Ask {
-    /// It has begun, and ends with [`Wishes::asked_for`].
-    Begun,
-    /// Another request is under way, or the previous delegation is on its way back.
-    Later,
-    /// A synchronous operation is under way, and the caller may be part of it.
-    Impossible,
-}
-
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Wishes {
@@ -57,8 +46,6 @@ pub(crate) struct Wishes {
     counted: LruCache<u64, Counted>,
     /// Commands that are under way in the usual way, by the directories that they name.
     proposed: HashMap<u64, usize>,
-    /// Directories that are on their way back, and how often.
-    returning: HashMap<u64, usize>,
     /// Directories that are being asked for, and whether no such command has begun meanwhile.
     asked: HashMap<u64, bool>,
 }
@@ -70,7 +57,6 @@ impl Default for Wishes {
             walks: false,
             counted: LruCache::new(COUNTED_MAX),
             proposed: HashMap::new(),
-            returning: HashMap::new(),
             asked: HashMap::new(),
         }
     }
@@ -95,24 +81,12 @@ impl Wishes {
         counted.changes += 1;
         let pays = counted.changes > u64::from(!self.walks) + size / BYTES_PER_CHANGE;
         let is_due = counted.asked.is_none_or(|asked| now >= asked + ASK_EVERY);
-        if !pays || !is_due || self.ask(ino) != Ask::Begun {
+        if !pays || !is_due || self.proposed.contains_key(&ino) || self.asked.contains_key(&ino) {
             return false;
         }
-        let asked = Some(now);
-        self.counted.put(ino, Counted { changes: 0, asked });
+        (counted.changes, counted.asked) = (0, Some(now));
+        self.asked.insert(ino, true);
         true
-    }
-
-    /// Begins a request for a directory, if nothing is in its way.
-    pub(crate) fn ask(&mut self, ino: u64) -> Ask {
-        if self.proposed.contains_key(&ino) {
-            Ask::Impossible
-        } else if self.returning.contains_key(&ino) || self.asked.contains_key(&ino) {
-            Ask::Later
-        } else {
-            self.asked.insert(ino, true);
-            Ask::Begun
-        }
     }
 
     /// The answers have come, or won't.
@@ -120,7 +94,7 @@ impl Wishes {
         self.asked.remove(&ino);
     }
 
-    /// A command that names these directories goes the usual way, so that a listing may lack what it does.
+    /// A command that names these directories goes the usual way, so that a listing may lack what it does; or they are on their way back.
     pub(crate) fn proposing(&mut self, directories: &[u64]) {
         for ino in directories {
             *self.proposed.entry(*ino).or_default() += 1;
@@ -130,27 +104,11 @@ impl Wishes {
 
     /// … and has ended.
     pub(crate) fn proposed(&mut self, directories: &[u64]) {
-        count_down(&mut self.proposed, directories);
-    }
-
-    /// These directories are on their way back, and a new grant would go back with them.
-    pub(crate) fn returning(&mut self, directories: &[u64]) {
         for ino in directories {
-            *self.returning.entry(*ino).or_default() += 1;
-            self.asked.entry(*ino).and_modify(|quiet| *quiet = false);
-        }
-    }
-
-    pub(crate) fn returned(&mut self, directories: &[u64]) {
-        count_down(&mut self.returning, directories);
-    }
-}
-
-fn count_down(counts: &mut HashMap<u64, usize>, directories: &[u64]) {
-    for ino in directories {
-        match counts.get_mut(ino) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(counts.remove(ino)),
+            match self.proposed.get_mut(ino) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => drop(self.proposed.remove(ino)),
+            }
         }
     }
 }
@@ -172,13 +130,6 @@ impl State {
         self.give_back(below);
     }
 
-    /// Whether this mount has done nothing in a directory that the listing of its grant could lack.
-    pub(super) fn may_accept(&self, ino: u64) -> bool {
-        let is_quiet = self.wishes.asked.get(&ino) == Some(&true) && !self.is_pending(ino);
-        // While leases are being given back, they may be those of an earlier session.
-        is_quiet && !self.is_frozen() && !self.is_leased(ino)
-    }
-
     /// The session was granted the lease of a directory with these `pages`, each as of its position. `false`: they can't be relied on,
     /// and the lease is to be returned.
     pub(crate) fn held(&mut self, session: SessionId, pages: Vec<(v1::DirPage, Position)>) -> bool {
@@ -186,7 +137,9 @@ impl State {
             return false;
         };
         let ino = attr.ino;
-        if !self.may_accept(ino) {
+        let is_quiet = self.wishes.asked.get(&ino) == Some(&true) && !self.is_pending(ino);
+        // While leases are being given back, they may be those of an earlier session.
+        if !is_quiet || self.is_frozen() || self.is_leased(ino) {
             return false;
         }
         let terms = pages.last().and_then(|(page, _)| page.terms);
@@ -198,7 +151,6 @@ impl State {
             used: self.uses,
             was_shared: true,
             terms: terms.unwrap_or_default(),
-            earlier_names: None,
         };
         let mut entries = Entries::new();
         for (page, at) in pages {

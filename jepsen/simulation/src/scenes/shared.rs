@@ -1,4 +1,4 @@
-//! Mounts that take turns creating files in one directory miss no name and lose no file.
+//! Mounts that create files in one directory miss no name and lose no file.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use crate::invariants::{broken, closes, losses};
 use crate::machine::pause;
 use crate::mount::Mount;
 
-/// What each mount does, which is enough for several slices.
+/// What each mount does.
 const STEPS: usize = 250;
 
 /// The directory as the programs know it.
@@ -37,7 +37,7 @@ fn recent(names: &RefCell<Vec<String>>) -> Option<String> {
 
 impl Shared {
     async fn work(&self, mount: &Mount, who: usize) -> FsResult<()> {
-        // They end a slice, so they are rare. They use files that were created long before.
+        // Removals and renames use files that were created long before.
         let mut spare: Vec<String> = Vec::new();
         for step in 0..STEPS {
             let name = format!("{who}-{step}");
