@@ -43,7 +43,7 @@ pub mod user;
 
 pub use capture::Capture;
 pub use clocked::Clocked;
-pub use cluster::{BACKUP, Cluster, Ran};
+pub use cluster::{ALWAYS_UPLOAD, BACKUP, Cluster, Ran, always_upload};
 pub use disk::Disk;
 pub use edge::{Edge, Proxy};
 pub use faults::{Fault, FaultyS3};

@@ -9,6 +9,7 @@ const LATEST: &str = "The latest moment that can still be restored is ";
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_flipped_byte_a_truncated_file_and_a_missing_file_are_detected() {
+    crate::support::always_upload();
     let mut cluster = one_node();
     cluster.format_file(VOLUME, &[BACKUP]);
     let (bucket, mount) = (bucket(&cluster), cluster.mount(VOLUME));

@@ -112,6 +112,7 @@ fn one_command_restores_the_volumes_tokens_quotas_and_proxy_groups_and_mounts_re
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_live_volume_is_not_taken_over_and_an_earlier_moment_can_be_chosen() {
+    crate::support::always_upload();
     let (mut lost, new) = (one_node(), one_node());
     lost.format_file(VOLUME, &[BACKUP]);
     let (bucket, mount) = (bucket(&lost), lost.mount(VOLUME));

@@ -253,6 +253,7 @@ fn history_names_who_removed_a_tree_and_restore_brings_all_of_it_back() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_interrupted_restore_leaves_nothing_behind() {
+    crate::support::always_upload();
     let cluster = one_node();
     cluster.format_file(VOLUME, &[BACKUP]);
     let mount = cluster.mount(VOLUME);

@@ -34,6 +34,7 @@ fn tree(root: &Path) -> Vec<String> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_dump_that_was_made_while_others_write_is_loaded_by_another_cluster() {
+    support::always_upload();
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("dumped", &["--trash-days", "1"]);
     let mount = source.mount("dumped");
@@ -135,6 +136,7 @@ fn a_load_that_hung_and_breaks_off_spares_the_volume_that_another_has_loaded() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn objects_that_a_dump_refers_to_stay_while_they_are_held() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("held", &["--deletion-grace", "0s"]);
     let mount = cluster.mount("held");

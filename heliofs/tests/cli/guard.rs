@@ -58,6 +58,7 @@ struct Production {
 
 impl Production {
     fn start() -> Self {
+        crate::support::always_upload();
         let cluster = one_node();
         cluster.format_file("vol", &["--deletion-grace", "0s"]);
         let mount = cluster.mount("vol");

@@ -234,6 +234,7 @@ fn assert_only_reads(told: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 async fn readers_and_mirrors_never_get_credentials_that_write() {
+    crate::support::always_upload();
     let (s3, source) = (S3::start(), one_node(&[]));
     let (bucket, fence) = (s3.bucket_url("photos"), s3.bucket_url("fence"));
     keep(&source.directory.join("reader.key"), "test-reader-key\n");
@@ -308,6 +309,7 @@ async fn readers_and_mirrors_never_get_credentials_that_write() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 async fn sealed_read_only_credentials_survive_a_restart_and_a_forced_promotion() {
+    crate::support::always_upload();
     let (s3, files) = (S3::start(), scratch());
     let seal = files.path().join("seal");
     keep(&seal, "5d41402abc4b2a76b9719d911017c592");

@@ -204,6 +204,7 @@ fn one_process_hosts_two_stores_and_one_file_makes_the_deployment() {
             |command| {
                 command
                     .args(meta)
+                    .arg(crate::support::ALWAYS_UPLOAD)
                     .arg("--token-file")
                     .arg(&first.token_file);
             },

@@ -45,6 +45,7 @@ fn write(mount: &Mount, name: &str) {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_running_cluster_is_sealed_node_by_node_and_gets_another_key() {
+    crate::support::always_upload();
     let (s3, files) = (OddS3::start(&[]), scratch());
     let [settings, key_file] = ["meta.toml", "seal-key"].map(|name| files.path().join(name));
     fs::write(&settings, "[log]\nentries_min = 10\nentries_max = 50\n").unwrap();

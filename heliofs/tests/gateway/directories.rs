@@ -154,6 +154,7 @@ fn any_top_level_directory_is_a_bucket_and_a_link_in_it_deletes_nothing() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_file_that_grows_can_be_downloaded_meanwhile() {
+    crate::support::always_upload();
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
     let store = gateway.bucket("bucket");

@@ -85,6 +85,7 @@ fn a_slow_download_gets_all_of_an_object_that_is_deleted_and_others_are_told_to_
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mirror_serves_the_same_etags_from_its_own_bucket_and_changes_nothing() {
+    crate::support::always_upload();
     let regions = Regions::start(1);
     regions.give_bucket(&[]).success();
     let mount = regions.source.mount(mirror::VOLUME);

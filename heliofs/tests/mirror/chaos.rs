@@ -54,7 +54,7 @@ fn content(version: u64) -> Vec<u8> {
     let length = match version % 7 {
         0 => random.random_range(0..200),
         6 if may_be_large => random.random_range(1 << 20..5 << 20),
-        _ => random.random_range(5_000..150_000),
+        _ => random.random_range(5_000..250_000),
     };
     let start = bytes.len();
     bytes.resize(start + length, 0);

@@ -76,6 +76,7 @@ struct Regions {
 
 /// Two regions with a directory each for their objects, both complete; nobody copies or checks.
 fn regions() -> Regions {
+    support::always_upload();
     let buckets = scratch();
     let (here, there) = (buckets.path().join("source"), buckets.path().join("mirror"));
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -268,6 +269,7 @@ fn a_source_bucket_that_lost_its_marker_too_is_filled_if_it_is_known_to_be_the_o
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn keys_that_may_only_read_report_what_the_source_lost() {
+    support::always_upload();
     let s3 = S3::start();
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_s3(VOLUME, &s3, &[]);

@@ -135,6 +135,7 @@ fn writers_go_along_to_a_region_with_a_bucket_of_its_own() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn after_a_forced_promotion_the_mount_goes_on_and_says_what_is_lost() {
+    support::always_upload();
     let relay = std::cell::OnceCell::new();
     let (mut source, mirror) = mirrored(|source| {
         let relay = relay.get_or_init(|| Relay::start(&source.nodes[0].address(), Duration::ZERO));
@@ -254,6 +255,7 @@ fn while_nobody_writes_the_volume_it_is_read_at_the_mirror() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn writes_after_a_promotion_add_nothing_to_the_copy_backlog() {
+    support::always_upload();
     let (source, mirror) = mirrored(Cluster::url);
     let own = scratch();
     give_bucket(&mirror, MIRROR, own.path(), &[]).success();

@@ -52,6 +52,7 @@ fn flip(object: &Path) {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_complete_mirror_lives_on_without_the_source_region() {
+    support::always_upload();
     let (theirs, ours) = (S3::start(), S3::start());
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_s3(VOLUME, &theirs, &[]);
@@ -83,6 +84,7 @@ fn a_complete_mirror_lives_on_without_the_source_region() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn reads_fall_back_to_the_source_and_what_they_bring_becomes_the_copy() {
+    support::always_upload();
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 3, 15);
@@ -146,6 +148,7 @@ fn reads_fall_back_to_the_source_and_what_they_bring_becomes_the_copy() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn workers_share_the_work_and_kills_lose_nothing() {
+    support::always_upload();
     let regions = Regions::start(3);
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 4, 40);
@@ -202,6 +205,7 @@ fn workers_share_the_work_and_kills_lose_nothing() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn bad_copies_heal_and_what_is_bad_at_the_source_is_in_nobodys_way() {
+    support::always_upload();
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 5, 25);
@@ -266,6 +270,7 @@ fn bad_copies_heal_and_what_is_bad_at_the_source_is_in_nobodys_way() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_the_source_removes_goes_from_the_mirrors_bucket_too() {
+    support::always_upload();
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
     regions.give_bucket(&[]).success();
@@ -306,6 +311,7 @@ fn what_the_source_removes_goes_from_the_mirrors_bucket_too() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mirror_that_loads_anew_keeps_the_objects_it_has() {
+    support::always_upload();
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 7, 15);
@@ -355,6 +361,7 @@ fn disk_bytes(directory: &Path) -> u64 {
 fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
     const FILE_BYTES: usize = 4000;
     const THREADS: u64 = 4;
+    support::always_upload();
     let cap = std::env::var("HELIOFS_CAP_MIB").map_or(1, |mib| mib.parse::<u64>().unwrap()) << 20;
     let settings = scratch();
     let config = settings.path().join("meta.toml");
@@ -447,6 +454,7 @@ fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_promoted_mirror_writes_into_its_own_bucket_and_failback_copies_differences_only() {
+    support::always_upload();
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 9, 15);
@@ -495,6 +503,7 @@ fn a_promoted_mirror_writes_into_its_own_bucket_and_failback_copies_differences_
 #[test]
 #[ignore = "needs root and FUSE"]
 fn bad_ways_to_give_a_bucket_are_refused() {
+    support::always_upload();
     let regions = Regions::start(1);
     let (url, theirs) = (regions.mirror_url(), regions.bucket("source"));
     regions
@@ -540,6 +549,7 @@ fn bad_ways_to_give_a_bucket_are_refused() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_token_waited_for_with_data_means_every_byte() {
+    support::always_upload();
     let trials = std::env::var("HELIOFS_TOKEN_TRIALS")
         .map_or(short_or_long(12, 50), |trials| trials.parse().unwrap());
     let regions = Regions::start(1);
@@ -590,6 +600,7 @@ fn a_token_waited_for_with_data_means_every_byte() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_of_what_is_complete_outlives_a_forced_promotion_while_copies_wait() {
+    support::always_upload();
     let mut regions = Regions::start(1);
     regions.give_bucket(&[]).success();
     let written = regions.source.mount(VOLUME);
@@ -649,6 +660,7 @@ fn a_mount_of_what_is_complete_outlives_a_forced_promotion_while_copies_wait() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
+    support::always_upload();
     // Like an earlier release, this mirror does not tell its source of the promotion. The source
     // behaves as if its nodes could not reach the bucket.
     let mut regions = Regions::with_flags(1, &["--lineage-interval", "1h"], &["--keep-core-level"]);
@@ -798,6 +810,7 @@ fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_reads_what_is_complete_needs_nothing_from_the_source() {
+    support::always_upload();
     let mut regions = Regions::start(3);
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 30, 15);
@@ -869,6 +882,7 @@ const COMPLETE: [&str; 3] = ["--mirror-read", "complete", "--no-bgjob"];
 
 impl Standing {
     fn new() -> Self {
+        support::always_upload();
         let regions = Regions::start(3);
         let written = regions.source.mount(VOLUME);
         write_files(&written.path, 50, 12);

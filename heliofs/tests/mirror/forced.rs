@@ -88,6 +88,7 @@ fn exported(source: &mut Cluster, mirror: &Cluster, last: u64) -> Vec<Value> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_a_paused_mirror_had_heard_of_is_counted_exactly() {
+    support::always_upload();
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file(VOLUME, &[]);
     let mirror = mirror_of(&source, &source.url(), 1, &["--mirror-name", "east"]);
@@ -179,6 +180,7 @@ fn what_a_paused_mirror_had_heard_of_is_counted_exactly() {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn what_nobody_heard_of_is_not_called_nothing_and_its_files_are_named() {
+    support::always_upload();
     let (theirs, ours) = (S3::start(), scratch());
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_s3(VOLUME, &theirs, &[]);
@@ -381,6 +383,7 @@ fn all_volumes_are_promoted_by_one_command_and_one_that_fails_keeps_no_other_fro
 #[test]
 #[ignore = "needs root and FUSE"]
 fn by_force_all_volumes_come_at_once_and_the_files_that_are_not_complete_are_named() {
+    support::always_upload();
     let volumes = ["left", "right"];
     let ours = scratch();
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);

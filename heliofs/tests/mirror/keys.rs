@@ -17,6 +17,7 @@ fn secret(command: &mut Command) {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn mirrors_take_up_the_other_keys_of_the_source_s_bucket() {
+    support::always_upload();
     let s3 = OddS3::start(&[Habit::Keys("first".to_owned())]);
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     let (url, bucket) = (source.volume_url(VOLUME), s3.url("b"));

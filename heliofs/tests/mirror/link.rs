@@ -12,6 +12,7 @@ use support::{Cluster, Fault, FaultyS3, Mount, S3, noise, wait_for};
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn an_object_that_arrives_damaged_again_and_again_is_not_given_up() {
+    support::always_upload();
     let (s3, source) = (S3::start(), Cluster::with_dirs(1, |_, _| None, &[]));
     let link = FaultyS3::start(&s3.url, 1);
     source.format_s3("photos", &s3, &[]);

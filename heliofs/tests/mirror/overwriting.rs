@@ -77,6 +77,7 @@ fn content(version: u32) -> Vec<u8> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_is_complete_moves_on_while_a_file_is_overwritten_faster_than_it_is_copied() {
+    support::always_upload();
     let mut regions = Regions::start(3);
     let written = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
     // Deletes at the source what is dead as soon as it may.

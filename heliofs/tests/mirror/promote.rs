@@ -171,6 +171,7 @@ fn files_that_were_closed_before_a_planned_promotion_are_whole_at_the_new_source
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_can_t_store_its_data_is_named_and_holds_a_planned_promotion_up() {
+    support::always_upload();
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("held", &[]);
     let mirror = mirror_of(&source, &source.url(), 1, &[]);

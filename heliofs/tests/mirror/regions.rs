@@ -318,6 +318,7 @@ fn a_replication_token_stops_the_former_source_but_cannot_redirect_its_clients()
 #[test]
 #[ignore = "needs root and FUSE"]
 fn mounts_of_the_other_regions_read_from_the_new_bucket_without_a_remount() {
+    support::always_upload();
     let a = source();
     let (b, c) = (mirror(&a), mirror(&a));
     give_bucket(&b, VOLUME, &b.directory.join("own"), &[]).success();

@@ -75,6 +75,7 @@ fn assert_went_on(status: &Value) {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn regions_take_turns_and_only_what_changed_crosses_the_link() {
+    support::always_upload();
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &[]);
     let written = here.mount(VOLUME);
@@ -206,6 +207,7 @@ fn objects(bucket: &Path) -> BTreeMap<PathBuf, u64> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_bucket_of_before_is_not_looked_through_and_what_was_dead_leaves_it() {
+    support::always_upload();
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &["--deletion-grace", "0s", "--trash-days", "0"]);
     let buckets = scratch();

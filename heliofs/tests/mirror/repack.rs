@@ -25,6 +25,7 @@ struct Regions {
 
 impl Regions {
     fn start(format: &[&str]) -> Self {
+        support::always_upload();
         let buckets = scratch();
         let source = Cluster::with_dirs(1, |_, _| None, &[]);
         let mirror = mirror_of(&source, &source.url(), 1, &[]);

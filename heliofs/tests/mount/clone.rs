@@ -33,6 +33,7 @@ fn describe(directory: &Path) -> String {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_clone_is_the_same_shares_the_data_and_lives_by_itself() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("twins", &["--deletion-grace", "0s"]);
     let bucket = cluster.directory.join("bucket/twins");
@@ -122,6 +123,7 @@ fn a_clone_is_the_same_shares_the_data_and_lives_by_itself() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn files_that_were_closed_on_any_mount_before_a_clone_are_whole_in_it() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("whole", &[]);
     let flags = ["--flush-age", "60s", "--io-timeout", "1s"];

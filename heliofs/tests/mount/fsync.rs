@@ -17,6 +17,7 @@ const BOUND: Duration = Duration::from_secs(15);
 #[test]
 #[ignore = "needs root and FUSE"]
 fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("truth", &[]);
     let io_timeout = format!("{}s", IO_TIMEOUT.as_secs());
@@ -76,6 +77,7 @@ fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mapped_page_that_is_changed_while_the_bucket_fails_is_stored_later() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("mapped", &[]);
     let mount = support::Mount::of(&cluster, "mapped", &["--io-timeout", "1s"]);

@@ -97,6 +97,7 @@ impl Program {
 }
 
 fn start(flags: &[&str]) -> (Cluster, Mount) {
+    crate::support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("signals", &[]);
     let flags = [&["--io-timeout", "300s"], flags].concat();

@@ -245,6 +245,7 @@ fn umount(mount: &Mount, flags: &[&str]) -> support::cluster::Ran {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_volume_stays_mounted_while_its_data_can_t_be_stored() {
+    support::always_upload();
     let cluster = cluster("stays");
     let mut mount = Mount::of(&cluster, "stays", IMPATIENT);
     fs::create_dir(mount.join("dir")).unwrap();
@@ -263,6 +264,7 @@ fn a_volume_stays_mounted_while_its_data_can_t_be_stored() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_the_kernel_let_go_stores_everything_before_it_ends() {
+    support::always_upload();
     let cluster = cluster("behind");
     for flags in [MntFlags::empty(), MntFlags::MNT_DETACH] {
         let mut mount = Mount::of(&cluster, "behind", IMPATIENT);
@@ -290,6 +292,7 @@ fn a_mount_that_the_kernel_let_go_stores_everything_before_it_ends() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn only_an_unmount_by_force_gives_data_up_and_it_names_the_files() {
+    support::always_upload();
     let cluster = cluster("force");
     let mut mount = Mount::of(&cluster, "force", IMPATIENT);
     fs::write(mount.join("stored"), content()).unwrap();
@@ -370,6 +373,7 @@ fn a_signal_ends_a_mount_that_is_bound_elsewhere_with_everything_stored() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
+    support::always_upload();
     let cluster = cluster("refused");
     let mount = Mount::of(
         &cluster,

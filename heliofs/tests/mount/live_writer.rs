@@ -28,6 +28,7 @@ struct Hosts {
 
 impl Hosts {
     fn start(flags: &[&str], node_flags: &[&str]) -> Self {
+        crate::support::always_upload();
         let cluster = Cluster::with_dirs(1, |_, _| None, node_flags);
         cluster.format_file("vol", &["--trash-days", "0"]);
         let monitor = Monitor::on_free_port();
@@ -132,6 +133,7 @@ fn listings_follow_a_writeback_writer_whose_fsync_keeps_working() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn listings_do_not_fail_a_writer_whose_bucket_is_unreachable() {
+    crate::support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let s3 = OddS3::start(&[]);
     let direct = s3.url("vol");

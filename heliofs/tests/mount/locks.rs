@@ -477,6 +477,7 @@ fn a_lock_that_is_weakened_or_given_up_by_another_descriptor_leaves_nothing_unst
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_close_that_ends_a_lock_fails_when_the_data_is_not_stored() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("unstored", &[]);
     let mount = Mount::of(&cluster, "unstored", &["--io-timeout", "1s"]);

@@ -134,6 +134,7 @@ fn a_rename_on_another_host_commits_the_files_below_the_directory() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_bucket_outage_fails_only_the_calls_that_cover_unflushed_files() {
+    crate::support::always_upload();
     let (cluster, a, b) = mounts();
     put(&a, "d/staging/file");
     let outage = Outage::begin(&cluster.directory.join("bucket/vol"));
@@ -166,6 +167,7 @@ fn a_file_whose_newest_link_was_removed_is_published_whole() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_unflushed_file_with_two_links_blocks_only_renames_above_it() {
+    crate::support::always_upload();
     let (cluster, a, b) = mounts();
     put(&a, "d/staging/file");
     fs::hard_link(a.join("d/staging/file"), a.join("elsewhere")).unwrap();
@@ -238,6 +240,7 @@ fn rejected_data_is_reported_and_not_published() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_rename_that_is_killed_during_its_upload_never_takes_effect() {
+    crate::support::always_upload();
     // The second mount has the default I/O timeout, so its upload outlasts the outage.
     let (cluster, other, writer) = mounts();
     fs::write(writer.join("d/out"), "old").unwrap();

@@ -212,6 +212,7 @@ fn a_tree_that_another_mount_has_just_written_is_listed_ahead() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn small_files_in_segments_of_their_own_are_fetched_before_they_are_opened() {
+    crate::support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("vol", &[]);
     let writer = Mount::of(&cluster, "vol", &["--close-sync"]);

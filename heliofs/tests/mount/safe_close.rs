@@ -176,6 +176,7 @@ fn close_waits_for_more_than_the_upload_limit_passes_in_a_second() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn after_a_failed_upload_close_and_a_write_unlock_report_the_error() {
+    support::always_upload();
     let cluster = volume(&[]);
     let mount = Mount::of(&cluster, "vol", LAZY);
     let lock = File::create(mount.join("lock")).unwrap();

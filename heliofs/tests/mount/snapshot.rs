@@ -221,6 +221,7 @@ fn files_in_a_snapshot_taken_beside_writers_are_whole() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn files_that_were_closed_on_any_mount_before_a_snapshot_are_whole_in_it() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("whole", &[]);
     let flags = ["--flush-age", "60s", "--io-timeout", "1s"];

@@ -96,6 +96,7 @@ impl Two {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_waits_after_close_is_seen_by_open_stat_listing_and_truncation() {
+    support::always_upload();
     let two = Two::new("seen", 1, &["--flush-age", NEVER], &[]);
     let (a, b) = (&two.a, &two.b);
     // Together they stay below the backlog at which a new mount starts to upload.
@@ -219,6 +220,7 @@ fn small_files_share_objects() {
 fn those_who_wait_share_objects() {
     const THREADS: usize = 16;
     const EACH: usize = 20;
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "3s"]);
     // So far away that on any machine others close files while an object is on its way.
     let _bucket = far_bucket(&cluster, "waiters", Duration::from_millis(200));
@@ -408,6 +410,7 @@ fn who_appends_beside_others_truncations_by_path_is_never_refused() {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn who_truncates_by_path_gets_a_turn_however_often_the_file_is_opened() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let _bucket = far_bucket(&cluster, "turn", Duration::from_millis(80));
     let (a, b) = (cluster.mount("turn"), cluster.mount("turn"));
@@ -448,6 +451,7 @@ fn ports_to(pid: i32, port: u16) -> Vec<u16> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_was_stopped_between_put_and_commit_stores_its_data_again() {
+    support::always_upload();
     let two = Two::new(
         "between",
         1,
@@ -526,6 +530,7 @@ fn a_file_that_is_written_aside_has_its_name_only_with_its_data() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
+    support::always_upload();
     let two = Two::new(
         "down",
         1,
@@ -571,6 +576,7 @@ fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn what_is_overwritten_faster_than_it_is_stored_is_stored_all_the_same() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let _bucket = far_bucket(&cluster, "header", Duration::from_millis(40));
     let (a, b) = (cluster.mount("header"), cluster.mount("header"));
@@ -630,6 +636,7 @@ enum Theirs {
 /// A commit that the leader never saw comes to the next one, when others were let in there. `after_break`: the mount's stream broke
 /// before, and it has read nothing of the file since.
 fn a_late_commit(volume: &str, theirs: Theirs, after_break: bool) {
+    support::always_upload();
     let mut two = Two::new(volume, 3, &["--flush-age", NEVER], &[]);
     let path = two.a.join("file");
     let file = File::create_new(&path).unwrap();

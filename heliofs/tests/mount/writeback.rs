@@ -340,6 +340,7 @@ fn without_a_bucket_fsync_is_quick_and_the_data_follows() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn umount_flush_waits_for_the_bucket_and_a_plain_one_leaves_it_to_the_next_mount() {
+    support::always_upload();
     let set = Writeback::new("ending", &[]);
     let flags = ["--writeback", "--io-timeout", "1s"];
     let mount = set.mount(&flags);
@@ -551,6 +552,7 @@ fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_t
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_can_t_be_stored_can_be_truncated_to_nothing() {
+    support::always_upload();
     let set = Writeback::new("emptied", &[]);
     let mut mount = set.mount(&[HELD, &["--io-timeout", "1s"]].concat());
     let path = mount.join("file");
@@ -640,6 +642,7 @@ fn who_wants_to_see_staged_data_waits_while_the_bucket_is_away() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_was_taken_over_beside_another_mount_does_not_lie_over_its_newer_data() {
+    support::always_upload();
     let set = Writeback::new("beside", &[]);
     let mut mount = set.mount(HELD);
     for name in ["written", "read"] {
@@ -676,6 +679,7 @@ fn what_was_taken_over_beside_another_mount_does_not_lie_over_its_newer_data() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_is_synced_later_does_not_carry_older_staged_data_over_that_of_others() {
+    support::always_upload();
     let set = Writeback::new("carried", &[]);
     let mut mount = set.mount(HELD);
     write_synced(&mount.join("written"), &content(1, 100_000));
@@ -815,6 +819,7 @@ fn a_commit_whose_answer_got_lost_with_the_session_is_known_as_one_s_own() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_file_that_several_mounts_have_open_is_stored_by_fsync() {
+    support::always_upload();
     let set = Writeback::new("several", &[]);
     let mount = set.mount(&[HELD, &["--io-timeout", "1s"]].concat());
     let other = set.other();

@@ -340,6 +340,7 @@ fn a_mount_finds_the_nearest_group_of_its_volume_and_follows_the_operator() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_member_more_or_less_moves_its_own_share_and_no_read_fails() {
+    support::always_upload();
     let edge = Edge::start(Duration::ZERO);
     let written = edge.cluster.mount(edge::VOLUME);
     // The share that moves is a sample, and the margin is four of its standard deviations.

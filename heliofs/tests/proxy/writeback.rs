@@ -69,6 +69,7 @@ impl Region {
         flags: &'static [&'static str],
         change: impl FnOnce(&mut Vec<String>),
     ) -> Self {
+        crate::support::always_upload();
         let edge = Edge::start(Duration::from_millis(5));
         let folders: Vec<_> = (0..members).map(|n| disk.join(n.to_string())).collect();
         let proxies: Vec<_> = folders

@@ -184,6 +184,7 @@ async fn a_loss_is_reported_until_the_truncation_has_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_close_timeout_also_limits_the_wait_for_operations_in_flight() {
+    crate::support::always_upload();
     let cluster = cluster(&[]);
     let mut settings = config(&cluster.token_file);
     settings.io_timeout = Duration::from_secs(120);
@@ -200,6 +201,7 @@ async fn the_close_timeout_also_limits_the_wait_for_operations_in_flight() {
 
 /// A cluster whose volume is in a bucket that accepts the access key `first`.
 fn over_s3() -> (Cluster, OddS3) {
+    crate::support::always_upload();
     let s3 = OddS3::start(&[Habit::Keys("first".to_owned())]);
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let (url, bucket) = (cluster.volume_url(VOLUME), s3.url("b"));

@@ -36,6 +36,7 @@ fn store(mount: &Mount, name: &str) -> std::io::Result<()> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn volumes_of_a_block_store_and_their_mounts_follow_its_keys_and_address() {
+    support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let s3 = OddS3::start(&[Habit::Keys("first".to_owned())]);
     let bucket = s3.url("b");

@@ -303,6 +303,7 @@ fn a_source_that_fails_is_named_in_one_sentence_and_no_other_identity_is_used() 
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_keeps_writing_after_its_first_credentials_have_expired() {
+    crate::support::always_upload();
     let machine = Machine::new();
     machine.services.lock().unwrap().short_lived = Some("first");
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);

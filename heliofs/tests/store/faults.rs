@@ -192,6 +192,7 @@ fn fsx(directory: &Path, until: Instant) -> u64 {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn no_fault_of_the_store_costs_a_byte_or_hangs() {
+    support::always_upload();
     let full = std::env::var("HELIOFS_FAULTS_SECONDS").ok();
     let seconds: u64 = full.as_ref().map_or(4, |seconds| seconds.parse().unwrap());
     let s3 = S3::start();

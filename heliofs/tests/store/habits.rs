@@ -136,6 +136,7 @@ fn without_keys_nobody_is_asked_for_them() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_key_that_may_not_list_is_enough_for_a_mount() {
+    support::always_upload();
     let cluster = one_node();
     let s3 = OddS3::start(&[Habit::NoListing]);
     let (url, bucket) = (cluster.url(), s3.url("b"));
@@ -172,6 +173,7 @@ fn a_key_that_may_not_list_is_enough_for_a_mount() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_takes_up_new_keys_and_another_bucket() {
+    support::always_upload();
     let cluster = one_node();
     let s3 = OddS3::start(&[]);
     format(&cluster, "photos", &s3.url("b")).success();
@@ -221,6 +223,7 @@ fn a_mount_takes_up_new_keys_and_another_bucket() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_bucket_with_object_lock_gets_the_checksums_that_it_wants() {
+    support::always_upload();
     let cluster = one_node();
     let s3 = OddS3::start(&[Habit::Lock]);
     format(&cluster, "photos", &s3.url("b")).success();
@@ -238,6 +241,7 @@ fn a_bucket_with_object_lock_gets_the_checksums_that_it_wants() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_cannot_reach_the_new_bucket_stores_nothing_until_it_can() {
+    support::always_upload();
     let cluster = one_node();
     let (old, new) = (OddS3::start(&[]), OddS3::start(&[]));
     format(&cluster, "photos", &old.url("b")).success();

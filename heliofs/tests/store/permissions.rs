@@ -75,6 +75,7 @@ struct Account {
 
 impl Account {
     fn with_volume() -> Self {
+        crate::support::always_upload();
         let account = Self {
             cluster: Cluster::with_dirs(1, |_, _| None, &[]),
             s3: OddS3::start(&[]),

@@ -73,6 +73,7 @@ fn fsck(cluster: &Cluster, volume: &str, more: &[&str]) -> Ran {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn gc_deletes_leaks_and_nothing_that_may_still_be_needed() {
+    support::always_upload();
     let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("leaky", &[]);
     let bucket = cluster.directory.join("bucket/leaky");

@@ -1,5 +1,6 @@
 //! Metadata nodes as processes, each with a directory of its own.
 
+use std::cell::Cell;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,21 @@ const NO_HOST_IDENTITY: [(&str, &str); 4] = [
     ("GCE_METADATA_HOST", "127.0.0.1:1"),
     ("GCE_METADATA_IP", "127.0.0.1:1"),
 ];
+
+/// The node flag with which clients upload all data, except plaintext files of at most 4 KiB.
+pub const ALWAYS_UPLOAD: &str = "--inline-rate=0";
+
+thread_local! {
+    static ALWAYS_UPLOADS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Gives [`ALWAYS_UPLOAD`] to every cluster that this test's thread starts from now on.
+///
+/// A small flush normally commits through the log and reaches the bucket later. Call this first in
+/// a test that needs such data in the bucket at once, or needs its flush to depend on the bucket.
+pub fn always_upload() {
+    ALWAYS_UPLOADS.set(true);
+}
 
 /// What a command left behind.
 #[derive(Debug)]
@@ -88,6 +104,8 @@ pub struct Cluster {
     pub tls_ca: Option<PathBuf>,
     /// More flags for every node.
     pub flags: Vec<String>,
+    /// Apart from `flags`, which tests replace before a restart.
+    always_uploads: bool,
     _scratch: tempfile::TempDir,
 }
 
@@ -158,6 +176,7 @@ impl Cluster {
                 .find(|pair| pair[0] == "--tls-ca")
                 .map(|pair| pair[1].into()),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
+            always_uploads: ALWAYS_UPLOADS.get(),
             _scratch: scratch,
         };
         cluster.form();
@@ -233,6 +252,7 @@ impl Cluster {
                     .arg("--token-file")
                     .arg(&self.token_file)
                     .args(&self.flags)
+                    .args(self.always_uploads.then_some(ALWAYS_UPLOAD))
                     .envs(NO_HOST_IDENTITY);
             },
         );

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Empty, inline, packed and larger than a page of a segment.
+/// Empty, inline for good, inline until it is moved, and uploaded at once.
 const SIZES: [usize; 4] = [0, 900, 20_000, 150_000];
 
 /// Runs until it is stopped.

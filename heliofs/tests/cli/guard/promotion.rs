@@ -116,6 +116,7 @@ fn a_dry_run_reports_what_would_break_and_changes_nothing() {
 
 /// A source, and a mirror that has a replication token and read-only credentials for their bucket.
 fn least_privilege() -> (OddS3, Cluster, Cluster) {
+    crate::support::always_upload();
     let s3 = OddS3::start(&["reader", "auditor"].map(|key| Habit::ReadOnly(key.to_owned())));
     let source = one_node();
     let secret = source.directory.join("secret");
@@ -181,6 +182,7 @@ fn a_forced_promotion_needs_credentials_that_can_write() {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_mirror_with_a_replication_token_needs_credentials_for_the_fence_store() {
+    crate::support::always_upload();
     let (s3, mut source) = (S3::start(), one_node());
     source.format_s3(
         "vol",

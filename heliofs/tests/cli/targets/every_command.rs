@@ -104,6 +104,7 @@ fn run_all(site: &Site, mount: &Mount, root: &str, has_trash: bool) {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn every_path_command_means_the_path_in_a_plain_mount() {
+    crate::support::always_upload();
     let site = Site::start();
     run_all(&site, &site.whole, "", true);
 }
@@ -111,6 +112,7 @@ fn every_path_command_means_the_path_in_a_plain_mount() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn every_path_command_means_the_path_in_a_subdir_mount() {
+    crate::support::always_upload();
     let site = Site::start();
     run_all(&site, &site.subdir("team"), "/team", true);
 }
@@ -118,6 +120,7 @@ fn every_path_command_means_the_path_in_a_subdir_mount() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn every_path_command_means_the_path_in_a_directory_token_mount() {
+    crate::support::always_upload();
     let site = Site::start();
     run_all(&site, &site.tenant("ann").0, "/ann", false);
 }

@@ -10,6 +10,7 @@ use crate::support::token::token;
 #[test]
 #[ignore = "needs root and FUSE"]
 fn read_only_tokens_copy_nothing_and_both_the_log_and_the_status_say_so() {
+    crate::support::always_upload();
     let mut site = Deployment::start();
     site.add_replica_bucket();
     let (source, mirror) = (site.mount(&url(&site.a), &[]), url(&site.b));
@@ -48,6 +49,7 @@ fn read_only_tokens_copy_nothing_and_both_the_log_and_the_status_say_so() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_running_mount_fills_and_cleans_a_new_replica_bucket_and_spares_the_source_bucket() {
+    crate::support::always_upload();
     let site = Deployment::start();
     site.a
         .run(&["backup", "rm", &url(&site.a), "--yes"])

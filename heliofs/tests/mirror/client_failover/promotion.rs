@@ -18,6 +18,7 @@ const FORCE: [&str; 2] = ["--force", "--i-know-the-source-is-dead"];
 #[test]
 #[ignore = "needs root and FUSE"]
 fn gateways_mounts_and_workers_follow_a_planned_promotion_and_the_fail_back() {
+    crate::support::always_upload();
     let site = Deployment::start();
     site.add_replica_bucket();
     let gateways = [
@@ -76,6 +77,7 @@ fn gateways_mounts_and_workers_follow_a_planned_promotion_and_the_fail_back() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn gateways_mounts_and_proxy_groups_follow_a_forced_promotion() {
+    crate::support::always_upload();
     let mut site = Deployment::start();
     site.add_replica_bucket();
     let (lone_gateway, lone_proxy) = (site.gateway(&url(&site.a), &[]), site.proxy(&url(&site.a)));
@@ -171,6 +173,7 @@ fn clients_that_cannot_follow_report_it_and_a_gateway_serves_nothing_stale() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn clients_work_without_the_former_source_s_directory_and_use_it_when_it_is_back() {
+    crate::support::always_upload();
     let mut site = Deployment::start();
     site.add_replica_bucket();
     let gateway = site.gateway(&site.both(), &[]);

@@ -11,6 +11,7 @@ use crate::support::token::token;
 
 #[test]
 fn gateways_and_proxies_are_unready_without_their_bucket_token_or_cluster() {
+    crate::support::always_upload();
     let mut site = Deployment::start();
     let (gateway, proxy) = (site.gateway(&url(&site.a), &[]), site.proxy(&url(&site.a)));
     let fail = |reason: &str| {
@@ -44,6 +45,7 @@ fn gateways_and_proxies_are_unready_without_their_bucket_token_or_cluster() {
 
 #[test]
 fn a_gateway_is_unready_while_its_bucket_rejects_writes() {
+    crate::support::always_upload();
     let s3 = OddS3::start(&[]);
     let site = Deployment::with_bucket(Some(&s3.url("b")));
     let gateway = site.gateway(&url(&site.a), &["-o", "io-timeout=3s"]);

@@ -8,6 +8,7 @@ use crate::support::odd_s3::{Habit, OddS3};
 
 #[test]
 fn gateways_proxies_and_workers_pick_up_credentials_that_changed_while_they_were_stopped() {
+    crate::support::always_upload();
     let s3 = OddS3::start(&[Habit::Keys("first".to_owned())]);
     let site = Deployment::with_bucket(Some(&s3.url("b")));
     site.add_replica_bucket();

@@ -209,6 +209,7 @@ fn a_mount_that_is_stopped_during_its_recovery_still_flushes_closed_files() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn closed_files_survive_crashes_after_an_upgrade() {
+    crate::support::always_upload();
     let cluster = cluster();
     let keeper = std::env::var("HELIOFS_KEEPER").unwrap_or_else(|_| HELIOFS.to_owned());
     let wrapper = ["bash", "-c", r#"exec "$0" "${@:2}""#, &keeper];
@@ -220,6 +221,7 @@ fn closed_files_survive_crashes_after_an_upgrade() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn closed_files_survive_crashes_on_an_encrypted_volume() {
+    crate::support::always_upload();
     let secrets = scratch();
     let secured = Secured::new(secrets.path(), VOLUME);
     let flags = secured.flags(&UNFLUSHED);
@@ -230,6 +232,7 @@ fn closed_files_survive_crashes_on_an_encrypted_volume() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn closed_files_survive_crashes_beside_staged_ones() {
+    crate::support::always_upload();
     let cluster = cluster();
     let flags = [&UNFLUSHED[..], &["--writeback", "--upload-delay", "1h"]].concat();
     let mount = Mount::of(&cluster, VOLUME, &flags);

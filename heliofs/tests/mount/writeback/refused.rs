@@ -24,6 +24,7 @@ fn write_under_lock(file: &File, bytes: &[u8]) -> std::io::Result<()> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_was_not_stored_under_its_lock_is_stored_later_unless_the_next_holder_has_written() {
+    crate::support::always_upload();
     let none: &[&str] = &[];
     for (node_flags, flags) in [
         (none, none),
@@ -64,6 +65,7 @@ fn what_was_not_stored_under_its_lock_is_stored_later_unless_the_next_holder_has
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_file_whose_staged_data_was_put_aside_replaces_no_other() {
+    crate::support::always_upload();
     let set = Writeback::new("saved", &[]);
     let flags = ["--writeback", "--io-timeout", "1s", "--recall-wait", "1s"];
     let (mount, other) = (set.mount(&flags), set.other());
