@@ -44,6 +44,7 @@ def parse_options() -> argparse.Namespace:
     add("--scenes", type=some_of(SCENES), default=",".join(SCENES), help="what the programs do")
     add("--faults", type=some_of([*FAULTS, "none"]), default=",".join(FAULTS), help="or none")
     add("--mount-flags", type=shlex.split, default="", help="as in --mount-flags=--writeback")
+    add("--encrypt", action="store_true", help="use an encrypted volume")
     add("--keep-going", action="store_true", help="continue after a wrong result")
     add("--dir", type=Path, default="chaos-runs/differential", help="for the logs of a failure")
     add("--inside", action="store_true", help=argparse.SUPPRESS)
@@ -68,6 +69,7 @@ def run_inside(options: argparse.Namespace) -> int:
         scenes=options.scenes,
         faults=options.faults,
         mount_flags=options.mount_flags,
+        encrypt=options.encrypt,
         keep_going=options.keep_going,
     )
     try:

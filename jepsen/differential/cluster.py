@@ -118,7 +118,12 @@ class Mount:
 
 class Cluster:
     def __init__(
-        self, program: str, nodes: int, hosts: Sequence[str], mount_flags: Sequence[str]
+        self,
+        program: str,
+        nodes: int,
+        hosts: Sequence[str],
+        mount_flags: Sequence[str],
+        encrypt: bool,
     ) -> None:
         self._program = program
         self._nodes = {node: self._start(node) for node in range(1, nodes + 1)}
@@ -126,8 +131,11 @@ class Cluster:
         self._leader()
         for node in range(2, nodes + 1):
             self._insist("raft", "add", f"helio://{NODES[1]}", str(node), NODES[node])
-        bucket = os.path.abspath("bucket")
-        run(program, "format", self._url, "vol", "--storage", "file", "--bucket", bucket)
+        flags = ["--storage", "file", "--bucket", os.path.abspath("bucket")]
+        if encrypt:
+            os.environ["HELIOFS_PASSPHRASE"] = "a passphrase for tests"
+            flags.append("--encrypt")
+        run(program, "format", self._url, "vol", *flags)
         self.mounts = {host: Mount(program, self._url, host, mount_flags) for host in hosts}
         for mount in self.mounts.values():
             mount.worker()

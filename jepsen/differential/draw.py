@@ -23,7 +23,7 @@ class Draw:
         """Most faults are in the last page. Larger values get past the limits of inline data."""
         if self.chance(0.2):
             return max(0, PAGE * self._random.randrange(4) + self._random.randint(-1, 1))
-        (limit,) = self._random.choices([200, PAGE, 4 * PAGE, 40 * PAGE], [6, 8, 5, 1])
+        (limit,) = self._random.choices([200, PAGE, 4 * PAGE, 48 * PAGE], [6, 8, 5, 1])
         return self._random.randrange(limit)
 
     def length(self) -> int:

@@ -34,6 +34,7 @@ class Settings:
     scenes: list[str]
     faults: list[str]
     mount_flags: list[str]
+    encrypt: bool
     keep_going: bool
 
 
@@ -60,7 +61,9 @@ class Runner:
         os.umask(0o022)
         os.chmod(".", 0o711)
         nodes = 3 if {"transfer", "kill"} & set(settings.faults) else 1
-        self._cluster = Cluster(settings.program, nodes, settings.hosts, settings.mount_flags)
+        self._cluster = Cluster(
+            settings.program, nodes, settings.hosts, settings.mount_flags, settings.encrypt
+        )
         mounts = {host: f"{it.path}/work" for host, it in self._cluster.mounts.items()}
         for directory in ("local", mounts["a"]):
             os.mkdir(directory)

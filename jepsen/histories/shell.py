@@ -18,6 +18,8 @@ def commands(model: Model, step: Step) -> list[str]:
     match step.kind:
         case "format":
             create = f"heliofs format $a/vol --storage file --bucket ~/{FIRST_BUCKET} --deletion-grace 1s"
+            if "encrypted" in step.arguments:
+                create = f"export HELIOFS_PASSPHRASE=for-tests; {create} --encrypt"
             if step.subject == "unfenced":
                 return ["start a", create, _grant(model, "a"), _save_tokens(model, "a")]
             create += " --fence-store $FENCE --fence-lease 5s"

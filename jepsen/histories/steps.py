@@ -15,7 +15,7 @@ MOMENT = f"(latest|@?{MARK})"
 # A step without a site acts on the cluster that owns the volume. `sure` stands for
 # --i-know-the-source-is-dead.
 GRAMMAR = {
-    "format": "(fenced|unfenced)",
+    "format": "(fenced|unfenced)( encrypted)?",
     "write": FILE,
     "remove": FILE,
     "mark": MARK,

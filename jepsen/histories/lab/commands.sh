@@ -101,8 +101,8 @@ abandon() {
 # FUNCTION ARGUMENT…: gives up on a mount that does not respond.
 limited() { timeout -s KILL 30 bash -c '"$@"' - "$@"; }
 
-# VERSION: every fourth version is small enough to be stored in the metadata.
-content() { seq "$1" $(($1 + ($1 % 4 == 3 ? 100 : 15000))); }
+# VERSION: even versions are uploaded at once. Odd ones commit inline, and half of those stay there.
+content() { seq "$1" $(($1 + ($1 % 4 == 3 ? 100 : $1 % 2 ? 15000 : 25000))); }
 store() { content "$2" | dd of="mnt/new-$1" bs=1M iflag=fullblock conv=fsync status=none && mv "mnt/new-$1" "mnt/$1" && sync mnt; }
 erase() { rm -f "mnt/$1" && sync mnt; }
 

@@ -26,15 +26,18 @@ pub(crate) struct Cluster {
     pub(crate) memory: Memory,
     /// By address, what was last elected there.
     pub(crate) listening: Mutex<BTreeMap<&'static str, (Node, Arc<Leader>)>>,
+    /// `--inline-rate`, unless it is the default.
+    inline_rate: Option<u64>,
 }
 
 impl Cluster {
     /// With a volume whose dead objects are deleted at once, and a leader.
-    pub(crate) fn start() -> Arc<Self> {
+    pub(crate) fn start(inline_rate: Option<u64>) -> Arc<Self> {
         let cluster = Arc::new(Self {
             bucket: Arc::default(),
             memory: Memory::new(),
             listening: Mutex::default(),
+            inline_rate,
         });
         cluster.elect();
         cluster
@@ -60,6 +63,9 @@ impl Cluster {
             leadership: node.leadership.subscribe(),
             damage: Default::default(),
         });
+        if let Some(rate) = self.inline_rate {
+            leader.hub.set_inline_rate(rate);
+        }
         tokio::spawn(Arc::clone(&leader).reign(node.died.clone()));
         tokio::spawn(Arc::clone(self).commit(node.clone(), leader.hub.clone(), proposals));
         if let Some((before, _)) = self.listening.lock().insert(NODES[place], (node, leader)) {

@@ -21,6 +21,7 @@ pub(crate) mod listings;
 pub(crate) mod locks;
 pub(crate) mod losses;
 pub(crate) mod open_files;
+mod privacy;
 pub(crate) mod published;
 mod records;
 pub(crate) mod refusals;
@@ -51,4 +52,7 @@ pub(crate) fn after_entry(view: &impl View, bucket: &InMemory, items: &[AppliedI
         records::check(view);
     }
     stored::check(view, bucket);
+    for item in items {
+        privacy::check(&item.command);
+    }
 }

@@ -54,6 +54,9 @@ struct Cli {
     /// Gives the volume a trash, and a quota that no schedule reaches.
     #[arg(long, conflicts_with = "scene")]
     production: bool,
+    /// Encrypts the volume. Other threads then encode segments, so a seed may not repeat exactly.
+    #[arg(long)]
+    encrypt: bool,
 }
 
 /// Plays one schedule; returns the promises that were broken.
@@ -104,6 +107,9 @@ fn main() -> anyhow::Result<ExitCode> {
         VARIANT.get_or_init(|| variant);
     }
     records::IS_PRODUCTION.store(cli.production, Ordering::Relaxed);
+    if cli.encrypt {
+        records::encrypt()?;
+    }
     let is_valid = match cli.seeds {
         1 => {
             let broken = one(&cli, cli.seed)?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::layers::failing::{FailingStore, Rates};
+use blockstore::segment::codec::FrameEncoder;
 use blockstore::{Bucket, SegmentStore, StoreOptions};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, LockKind, command::Op};
@@ -24,7 +25,7 @@ use prometheus::Registry;
 use crate::cluster::{Cluster, NODES};
 use crate::disk::Folder;
 use crate::network::Link;
-use crate::records::{NAME, VOLUME};
+use crate::records::{ENCRYPTION, NAME, VOLUME};
 use crate::variant::Variant;
 
 /// Who walks paths. The mount looks the thread up in /proc, and this one is there on every machine.
@@ -39,6 +40,9 @@ const ANYBODY: Caller = Caller { pid: 0, ..WALKER };
 
 /// Small, so that short files have several.
 const SEGMENT_BYTES: u64 = 16 << 10;
+
+/// Values of `--inline-max` with which none, some or all of the programs' lengths commit inline.
+const INLINE_MAXES: [u64; 3] = [0, 8 << 10, 128 << 10];
 
 /// See the module.
 pub(crate) struct Mount {
@@ -102,6 +106,7 @@ impl Mount {
             ..Default::default()
         };
         let session = Session::attach(nodes, options).await?;
+        session.set_inline_max(INLINE_MAXES[rand::random_range(0..INLINE_MAXES.len())]);
         let wait = Duration::from_millis([1, 20, 200][rand::random_range(0..3)]);
         let slow = ThrottleConfig {
             wait_put_per_call: wait,
@@ -115,9 +120,14 @@ impl Mount {
             upload_bytes_per_second,
             ..Default::default()
         };
-        let store = SegmentStore::over(
+        let encoder = FrameEncoder {
+            key: ENCRYPTION.get().map(|(key, _)| Arc::clone(key)),
+            ..Default::default()
+        };
+        let store = SegmentStore::encoding(
             Bucket::over_store(bucket.clone(), NAME, &options)?,
             VOLUME,
+            encoder,
             options,
         )?;
         let defer_names = rand::random_ratio(5, 6);

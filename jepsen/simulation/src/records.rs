@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use blockstore::{AgeKey, KeyOpener, StoreError, VolumeKey};
 use bytes::Bytes;
 use heliofs_proto::ids::{ClusterId, SessionId, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, command::Op};
@@ -21,6 +22,17 @@ pub(crate) const VOLUME: VolumeId = VolumeId(1);
 
 /// Whether the volume of this process has a trash and a quota.
 pub(crate) static IS_PRODUCTION: AtomicBool = AtomicBool::new(false);
+
+/// The key of this process's volume, and what the cluster knows of it, if the volume is encrypted.
+pub(crate) static ENCRYPTION: OnceLock<(Arc<VolumeKey>, v1::Encryption)> = OnceLock::new();
+
+/// Makes the volume an encrypted one, before any schedule begins.
+pub(crate) fn encrypt() -> Result<(), StoreError> {
+    let opener = KeyOpener::Age(Arc::new(AgeKey::derive(NAME.as_bytes(), b"volume")));
+    let (key, encryption) = VolumeKey::create(&opener)?;
+    ENCRYPTION.get_or_init(|| (Arc::new(key), encryption));
+    Ok(())
+}
 
 /// All nodes have the same.
 #[derive(Clone, Default)]
@@ -101,6 +113,22 @@ impl Memory {
     }
 }
 
+/// The data that a command commits, by itself or in a batch.
+pub(crate) fn file_commits(command: &v1::Command) -> Vec<&v1::FileCommit> {
+    match &command.op {
+        Some(Op::Commit(commit)) => commit.files.iter().collect(),
+        Some(Op::Batch(batch)) => batch
+            .changes
+            .iter()
+            .filter_map(|change| match &change.op {
+                Some(v1::change::Op::Commit(file)) => Some(file),
+                _ => None,
+            })
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// A command without a session.
 pub(crate) fn of_the_system(op: Op) -> v1::Command {
     v1::Command {
@@ -127,7 +155,10 @@ impl Records for Memory {
         (volume == VOLUME).then(|| v1::Volume {
             id: volume.0,
             name: NAME.to_owned(),
-            storage: Some(v1::StorageConfig::default()),
+            storage: Some(v1::StorageConfig {
+                encryption: ENCRYPTION.get().map(|(_, known)| known.clone()),
+                ..Default::default()
+            }),
             ..Default::default()
         })
     }

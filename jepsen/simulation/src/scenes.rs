@@ -23,7 +23,6 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use heliofs_proto::v1::command::Op;
 use heliofs_vfs::{Errno, FsResult};
 use tokio::time::timeout;
 
@@ -32,6 +31,7 @@ use crate::invariants::{broken, open_files};
 use crate::machine::pause;
 use crate::mount::Mount;
 use crate::programs::checkpoint::Method;
+use crate::records::file_commits;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -149,9 +149,25 @@ pub(crate) enum Scene {
 }
 
 impl Scene {
+    /// The `--inline-max` of the first mount, if the scene is about one of the two ways to flush.
+    fn inline_max(self) -> Option<u64> {
+        match self {
+            Self::ReopenedWithoutBucket
+            | Self::UnstoredUnlock
+            | Self::OutageNextJob
+            | Self::OutageListing
+            | Self::FilledByOther => Some(0),
+            Self::SyncedLog => Some(128 << 10),
+            _ => None,
+        }
+    }
+
     pub(crate) async fn play(self) {
-        let cluster = Cluster::start();
+        let cluster = Cluster::start(None);
         let (a, b) = (mount(&cluster, "a").await, mount(&cluster, "b").await);
+        if let Some(bytes) = self.inline_max() {
+            a.fs.session().set_inline_max(bytes);
+        }
         let played = match self {
             Self::RepeatedCreate => repeated_create(&a, &b).await,
             Self::EarlyClose => early_close(&a, &b).await,
@@ -312,11 +328,9 @@ async fn quick_save(cluster: &Cluster, a: &Mount) -> FsResult<()> {
     pause(1_000..1_200).await;
     save(a, place, "new", b"saved").await?;
     a.rename(place, "new", "file").await?;
+    a.fs.settled_all(Some(place)).await?;
     let state = cluster.memory.0.read();
-    let commits = state
-        .changelog
-        .iter()
-        .filter(|it| matches!(it.op, Some(Op::Commit(_))));
+    let commits = state.changelog.iter().flat_map(file_commits);
     if commits.count() != 1 {
         broken("refusals", "one write did not take one commit");
     }

@@ -29,6 +29,9 @@ const STORE_TRIES: usize = 5;
 /// Programs are quick for this long after a fault has begun or ended, since races lie there; else they take it easy, which is cheaper.
 const EAGER_FOR: Duration = Duration::from_millis(600);
 
+/// Programs write more bytes than this in a second, so that mounts use up their allowance.
+const SCARCE_INLINE_RATE: u64 = 64 << 10;
+
 /// All that a schedule works on.
 pub(crate) struct World {
     pub(crate) cluster: Arc<Cluster>,
@@ -153,7 +156,7 @@ pub(crate) async fn play() {
     // It stages most.
     work.extend(writeback.then_some(Work::Rewrite));
     let world = Rc::new(World {
-        cluster: Cluster::start(),
+        cluster: Cluster::start(rand::random_ratio(1, 4).then_some(SCARCE_INLINE_RATE)),
         mounts: RefCell::default(),
         seen: Rc::new(Seen::new(harsh)),
         work,

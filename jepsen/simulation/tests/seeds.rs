@@ -50,6 +50,15 @@ fn schedules_break_no_promise_with_a_trash_and_a_quota() {
 }
 
 #[test]
+fn schedules_break_no_promise_on_an_encrypted_volume() {
+    for (scene, long) in [(&[][..], 400), (&["--scene", "synced-log"], 100)] {
+        let encrypted = ["--encrypt", "--seeds", &seeds(long), "--jobs", "1"];
+        let (is_valid, said) = simulate(&[&encrypted[..], scene].concat());
+        assert!(is_valid, "{said}");
+    }
+}
+
+#[test]
 fn each_rule_that_is_broken_on_purpose_is_noticed() {
     for (variant, scene, by) in [
         ("no-recall", None, ""),

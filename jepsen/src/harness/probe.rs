@@ -22,7 +22,7 @@ const CONVERGES_WITHIN: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Too large to be stored inline, so that the bucket is involved.
-const PROBE_BYTES: usize = 70_000;
+pub(crate) const UPLOADED_BYTES: usize = 140_000;
 
 /// Retries until `attempt` succeeds, and panics with the last error if it never does.
 pub(crate) fn eventually<T, E: Display>(
@@ -66,7 +66,10 @@ pub(crate) fn write_and_close(path: &Path, content: &[u8]) -> io::Result<()> {
 /// The names are the same each time, so a client that was left behind finds stale content.
 pub(crate) fn expect_service(site: &Site, random: &mut StdRng) {
     for (slot, root) in site.roots().iter().enumerate() {
-        let (name, content) = (format!("probe-{slot}"), noise(PROBE_BYTES, random.random()));
+        let (name, content) = (
+            format!("probe-{slot}"),
+            noise(UPLOADED_BYTES, random.random()),
+        );
         let path = root.read().join(&name);
         eventually(&format!("a write on mount {slot}"), || {
             site.user.does(|| store(&path, &content))
@@ -74,7 +77,7 @@ pub(crate) fn expect_service(site: &Site, random: &mut StdRng) {
         expect_everywhere(site, &name, &content);
     }
     if let Some(gateway) = &site.gateway {
-        let (name, content) = ("probe-gateway", noise(PROBE_BYTES, random.random()));
+        let (name, content) = ("probe-gateway", noise(UPLOADED_BYTES, random.random()));
         eventually("a PUT", || gateway.client.put(name, &content));
         expect_everywhere(site, name, &content);
     }

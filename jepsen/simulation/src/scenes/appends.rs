@@ -20,8 +20,11 @@ fn has_inline_appends(cluster: &Cluster) -> bool {
         all_files: true,
         ..Default::default()
     };
-    let page = query::find_inline(&cluster.memory.0.read().records, VOLUME, &ask);
-    !page.expect("records can be read").extents.is_empty()
+    let state = cluster.memory.0.read();
+    let page = query::find_inline(&state.records, VOLUME, &ask).expect("records can be read");
+    // The charge also covers encrypted data.
+    let charge = query::inline_charge(&state.records, VOLUME).expect("records can be read");
+    charge > 0 || !page.extents.is_empty()
 }
 
 /// What the mount that compacts the volume does in each of its turns.

@@ -83,6 +83,11 @@ fn uncheck(op: &mut Op, exempt: impl Fn(u64) -> bool) {
         }
         Op::Batch(batch) => {
             for change in &mut batch.changes {
+                if let Some(change::Op::Commit(file)) = &mut change.op
+                    && exempt(file.ino)
+                {
+                    file.base_seq = None;
+                }
                 change.known_seq = change.known_seq.filter(|_| match &change.op {
                     Some(change::Op::Unlink(op)) => !exempt(op.parent),
                     Some(change::Op::Rename(op)) => !exempt(op.new_parent),

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 
 use super::{Excuse, Nemesis, endure, some_seconds};
 use crate::harness::hosts::MOUNTS;
-use crate::harness::probe::{eventually, write_and_close};
+use crate::harness::probe::{UPLOADED_BYTES, eventually, write_and_close};
 use crate::harness::site::{Needs, Site};
 use crate::support::{Fault, noise};
 
@@ -28,7 +28,7 @@ fn long_outage(site: &mut Site, random: &mut StdRng) {
     );
     let name = format!("outage-{}", site.faults.len());
     let [here, there] = [slot, (slot + 1) % MOUNTS].map(|it| site.roots()[it].read().join(&name));
-    let (output, content) = (there.join("output"), noise(20_000, random.random()));
+    let (output, content) = (there.join("output"), noise(UPLOADED_BYTES, random.random()));
     fs::create_dir(&here).expect("nothing is broken");
     write_and_close(&here.join("output"), &content).expect("nothing is broken");
     let (listed, read) = site.broken(format!("the bucket is away for {lasts:.1?}"), |site| {

@@ -10,7 +10,7 @@ use heliofs_jepsen::checkpoints::{self, Checkpoint, Found, Method};
 use heliofs_jepsen::{Recorder, Verdict, stream};
 use rand::Rng;
 
-use super::files::{content_of, nothing, unknown};
+use super::files::{SHORT_LENGTHS, content_of, nothing, unknown};
 use super::{Judge, Stage};
 use crate::harness::crew::{Lost, attempt};
 use crate::harness::hosts::MOUNTS;
@@ -111,7 +111,7 @@ impl Saved {
     }
 
     fn content(self) -> Vec<u8> {
-        stream::text(self.id(), 0, [100, 9_000, 70_000][self.number as usize % 3])
+        stream::text(self.id(), 0, SHORT_LENGTHS[self.number as usize % 3])
     }
 
     fn directory(self) -> String {

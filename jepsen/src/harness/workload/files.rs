@@ -14,10 +14,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::harness::crew::{Crew, Lost, attempt};
+use crate::harness::probe::UPLOADED_BYTES;
 use crate::harness::site::Roots;
 
-/// Of files that are written whole: in the metadata, and in parts of segments.
+/// Of files that are written whole: inline for good, inline until they are moved, and uploaded.
 pub(crate) const LENGTHS: [u64; 4] = [100, 3_000, 70_000, 600_000];
+
+/// One length for each of those three ways, for workloads that write many files.
+pub(super) const SHORT_LENGTHS: [u64; 3] = [100, 9_000, UPLOADED_BYTES as u64];
 
 /// Who changes something and is told of an error knows nothing.
 pub(super) fn unknown(error: io::Error) -> Lost {
@@ -154,7 +158,7 @@ pub(crate) fn unlinked(roots: &Roots, history: &Arc<Recorder<Growing>>, crew: &m
         file += 1;
         let [here, there] =
             [file, file + 1].map(|it| at[it as usize % 2].read().join(format!("unlinked-{file}")));
-        let to = LENGTHS[file as usize % 3];
+        let to = SHORT_LENGTHS[file as usize % 3];
         let write = |op| {
             fs::write(&here, stream::text(file, 0, to))
                 .map(|()| op)

@@ -12,7 +12,7 @@ use crate::harness::probe::store;
 use crate::harness::site::Site;
 use crate::support::noise;
 
-/// One file is stored inline, one is packed with others, and one spans many pages.
+/// One file is stored inline, one moves to the bucket later, and one spans many pages.
 const LENGTHS: [usize; 3] = [3_000, 70_000, 600_000];
 
 pub(super) struct Samples {
