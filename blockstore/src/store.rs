@@ -7,6 +7,7 @@
 //! - `stored`: pages as they are stored, from disk tier or bucket, verified
 //! - `damage_log`: how often a damaged frame is logged
 //! - `frames`: whole frames, many with one request
+//! - `inline`: encryption of the data that is stored in the metadata
 //! - `keep`: what goes into the caches
 //! - `local`: segments that lie on local disk
 //! - `prefetch`: read-ahead, and the memory that it takes
@@ -23,6 +24,7 @@ mod fetch;
 mod flights;
 mod frames;
 mod heads;
+mod inline;
 mod keep;
 mod local;
 pub mod nearby;

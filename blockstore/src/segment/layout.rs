@@ -89,6 +89,9 @@ pub struct FrameRange {
 impl FrameRange {
     /// The part of `extent` that lies in the file range `file`; `None` when they do not intersect, when the extent's bytes are
     /// inline, or when it is no extent of a valid frame.
+    ///
+    /// Pass the extent through [`crate::SegmentStore::decrypt_inline`] first. An encrypted inline
+    /// extent otherwise names an object that does not exist.
     pub fn of_extent(extent: &v1::Extent, file: Range<u64>) -> Option<Self> {
         let end = extent.offset.checked_add(extent.length)?;
         let (from, to) = (file.start.max(extent.offset), file.end.min(end));

@@ -5,6 +5,7 @@ mod cache;
 mod chaos;
 mod codec;
 mod encoded_reads;
+mod inline;
 mod path;
 mod second;
 

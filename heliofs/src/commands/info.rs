@@ -83,7 +83,11 @@ fn print_extents(extents: &[ExtentInfo]) -> Outcome {
         table.add_row([
             extent.offset.to_string(),
             extent.length.to_string(),
-            extent.object.clone(),
+            if extent.encrypted_inline {
+                "inline (encrypted)".to_owned()
+            } else {
+                extent.object.clone()
+            },
             extent.frame.to_string(),
             extent.frame_offset.to_string(),
         ]);

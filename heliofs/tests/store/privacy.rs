@@ -1,6 +1,7 @@
 //! No copy of a file's data shows it to somebody whom its permissions or its encryption keep out.
 
 mod copies;
+mod inline;
 mod local_files;
 mod small_files;
 

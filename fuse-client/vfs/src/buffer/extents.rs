@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use blockstore::FrameRange;
+use blockstore::{FrameNumber, FrameRange};
 use bytes::Bytes;
+use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1;
 
 use super::runs::reaching;
@@ -140,6 +141,9 @@ impl ExtentMap {
     }
 
     /// The parts of `range`, in file order and without gaps. Error: the first offset that is not known.
+    ///
+    /// An encrypted inline extent appears as a frame that cannot be read. To get its content, pass
+    /// it through [`blockstore::SegmentStore::decrypt_inline`] before you insert it.
     pub fn plan(&self, range: Range<u64>) -> Result<Vec<Part>, u64> {
         let known = self.known.range(..=range.start).next_back();
         let known_to = known.map_or(0, |(_, &to)| to);
@@ -162,12 +166,27 @@ impl ExtentMap {
                 length: part.length,
                 source: match FrameRange::of_extent(extent, range.clone()) {
                     Some(frame) => Source::Frame(frame),
+                    None if part.is_encrypted_inline() => Source::Frame(FrameRange {
+                        segment: SegmentId(part.segment),
+                        frame: FrameNumber(0),
+                        offset: 0,
+                        length: part.length as u32,
+                    }),
                     None => Source::Inline(part.inline_bytes),
                 },
             });
         }
         push_hole(&mut parts, at, range.end);
         Ok(parts)
+    }
+
+    /// The encrypted inline extent of a `part` that [`Self::plan`] has just returned, cut to it.
+    pub(crate) fn encrypted(&self, part: &Part) -> Option<v1::Extent> {
+        let (_, extent) = self.extents.range(..=part.offset).next_back()?;
+        if !extent.is_encrypted_inline() {
+            return None;
+        }
+        clip(extent, &(part.offset..part.offset + part.length))
     }
 }
 
@@ -222,6 +241,35 @@ mod tests {
             parts[2].source,
             Source::Inline(Bytes::from_static(b"56789"))
         );
+    }
+
+    #[test]
+    fn an_encrypted_block_stays_whole_and_is_never_planned_as_content() {
+        // No valid frame is as long as the second offset.
+        for frame_offset in [0, 1 << 30] {
+            let block = v1::Extent {
+                frame_offset,
+                inline_bytes: Bytes::from_static(&[7; 51]),
+                ..extent(0, 10, heliofs_proto::inline::ENCRYPTED_SEGMENT)
+            };
+            let mut map = ExtentMap::default();
+            map.insert_page(0..u64::MAX, std::slice::from_ref(&block));
+            map.overlay(&extent(3, 2, 9));
+            let parts = map.plan(1..20).unwrap();
+            assert!(
+                !parts
+                    .iter()
+                    .any(|it| matches!(it.source, Source::Inline(_)))
+            );
+            let cut = |offset: u32, length| v1::Extent {
+                offset: offset.into(),
+                length,
+                frame_offset: frame_offset + offset,
+                ..block.clone()
+            };
+            let found: Vec<_> = parts.iter().map(|it| map.encrypted(it)).collect();
+            assert_eq!(found, [Some(cut(1, 2)), None, Some(cut(5, 5)), None]);
+        }
     }
 
     proptest! {

@@ -74,6 +74,9 @@ pub struct ExtentInfo {
     pub frame: u32,
     /// The range's offset in the frame, in bytes.
     pub frame_offset: u32,
+    /// Whether the data is stored in the metadata, and is encrypted there.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted_inline: bool,
 }
 
 /// The totals of a directory tree.
@@ -139,9 +142,14 @@ async fn look(
         offset: extent.offset,
         length: extent.length,
         object: object_key(&target.volume, extent),
-        segment: extent.segment,
+        segment: if extent.is_inline() {
+            0
+        } else {
+            extent.segment
+        },
         frame: extent.frame,
         frame_offset: extent.frame_offset,
+        encrypted_inline: extent.is_encrypted_inline(),
     });
     Ok(FileInfo {
         path: place.shown.clone(),
@@ -171,10 +179,10 @@ async fn look(
 
 /// `<volume>/<2 hex>/<segment id>`, or where else the bytes are.
 fn object_key(volume: &str, extent: &Extent) -> String {
-    match extent.segment {
-        0 => "inline".to_owned(),
-        id => format!("{volume}/{}", SegmentId(id).object_name()),
+    if extent.is_inline() {
+        return "inline".to_owned();
     }
+    format!("{volume}/{}", SegmentId(extent.segment).object_name())
 }
 
 fn kind_name(kind: FileKind) -> &'static str {

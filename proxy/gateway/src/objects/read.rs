@@ -168,8 +168,9 @@ impl Reader {
         if range.is_empty() {
             return Ok(());
         }
+        let extents = decrypted(&self.fs, page, &range).map_err(Stop::Store)?;
         let mut map = ExtentMap::default();
-        map.insert_page(from..page.complete_to, &page.extents);
+        map.insert_page(from..page.complete_to, &extents);
         let parts = map
             .plan(range)
             .map_err(|at| Error::Failed(format!("no extent is known for offset {at}")))?;
@@ -244,6 +245,20 @@ impl Reader {
             }
         }
     }
+}
+
+/// The extents of `page` that overlap `range`, with their inline data in plaintext.
+fn decrypted(
+    fs: &Fs,
+    page: &v1::ExtentPage,
+    range: &Range<u64>,
+) -> Result<Vec<v1::Extent>, StoreError> {
+    let store = fs.store();
+    page.extents
+        .iter()
+        .filter(|it| it.offset < range.end && range.start < it.offset.saturating_add(it.length))
+        .map(|it| store.decrypt_inline(it.clone()))
+        .collect()
 }
 
 /// The pages of a piece, and their memory.

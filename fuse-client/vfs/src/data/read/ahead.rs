@@ -35,7 +35,8 @@ impl Reader {
         let bytes_max = SMALL_FILE_BYTES.min(self.cx.options.read_ahead_bytes_max);
         let frames: Vec<_> = files
             .filter(|it| it.elsewhere.is_empty() && it.attr.is_some_and(|it| it.size <= bytes_max))
-            .filter_map(|it| FrameRange::of_extent(it.extents.first()?, 0..bytes_max))
+            .filter_map(|it| it.extents.iter().find(|extent| !extent.is_inline()))
+            .filter_map(|extent| FrameRange::of_extent(extent, 0..bytes_max))
             .collect();
         self.storage.store().prefetch(unpacked(&frames));
     }

@@ -8,6 +8,8 @@ use blockstore::{FrameRange, Kind, StoreError};
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::inline::ENCRYPTED_SEGMENT;
+use heliofs_proto::v1;
 
 use crate::buffer::extents::{Part, Source};
 use crate::buffer::pieces::{Lent, Seen};
@@ -31,6 +33,8 @@ struct Plan {
     /// The file's.
     size: u64,
     parts: Vec<Part>,
+    /// Inline extents between the parts. They are decrypted once the inode is unlocked.
+    encrypted: Vec<v1::Extent>,
     /// They lie over the parts.
     buffered: Vec<(u64, Lent)>,
 }
@@ -58,24 +62,31 @@ fn plan(state: &InodeState, offset: u64, length: u64) -> Result<Plan, u64> {
     if at < range.end {
         bare.push(at..range.end);
     }
-    let mut parts = Vec::new();
+    let (mut parts, mut encrypted) = (Vec::new(), Vec::new());
     for bare in bare {
         // Behind the committed end there is only what is buffered, and zeros.
         let committed = bare.start.min(content.size)..bare.end.min(content.size);
-        parts.extend(content.extents.plan(committed)?);
+        for part in content.extents.plan(committed)? {
+            match content.extents.encrypted(&part) {
+                Some(extent) => encrypted.push(extent),
+                None => parts.push(part),
+            }
+        }
     }
     Ok(Plan {
         range,
         size,
         parts,
+        encrypted,
         buffered,
     })
 }
 
 impl Source {
+    /// The range of an object that has the bytes.
     pub(super) fn frame(&self) -> Option<FrameRange> {
         match self {
-            Self::Frame(frame) => Some(*frame),
+            Self::Frame(frame) => (frame.segment.0 != ENCRYPTED_SEGMENT).then_some(*frame),
             Self::Hole | Self::Inline(_) => None,
         }
     }
@@ -133,7 +144,14 @@ impl Reader {
             let loaded = plan.buffered.into_iter().map(|(offset, lent)| async move {
                 Ok::<_, StoreError>((offset, self.storage.load(lent).await?))
             });
-            let gathered = match try_join_all(loaded).await {
+            let loaded = try_join_all(loaded).await.and_then(|mut loaded| {
+                for extent in plan.encrypted {
+                    let plain = store.decrypt_inline(extent)?;
+                    loaded.push((plain.offset, plain.inline_bytes));
+                }
+                Ok(loaded)
+            });
+            let gathered = match loaded {
                 Ok(buffered) => {
                     let gathering = self.gather(&plan.range, &plan.parts, &buffered);
                     self.noting_waits(file, &plan.parts, gathering).await

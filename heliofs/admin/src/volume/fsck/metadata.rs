@@ -57,13 +57,13 @@ impl Run<'_> {
                 FileKind::File => {
                     // A file that was removed meanwhile is no damage.
                     if let Ok(extents) = extents::all_extents(self.session, Ino(ino)).await {
-                        found.extend(extents.iter().map(|extent| extent.segment));
+                        let stored = extents.iter().filter(|extent| !extent.is_inline());
+                        found.extend(stored.map(|extent| extent.segment));
                     }
                 }
                 _ => {}
             }
         }
-        found.remove(&0);
         Ok(found)
     }
 
