@@ -101,6 +101,18 @@ impl Disks {
             .load_pages(segment, frame, pages, page_bytes);
     }
 
+    /// As [`DiskTier::read_unverified`].
+    pub(crate) fn read_unverified(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        bytes: Range<u32>,
+        page_bytes: usize,
+    ) -> Option<Vec<u8>> {
+        self.of(segment)
+            .read_unverified(segment, frame, bytes, page_bytes)
+    }
+
     /// Whether the index has all of these pages.
     pub(crate) fn has_all(
         &self,

@@ -73,6 +73,23 @@ impl OpenRun {
         Ok(pages.map(|page| self.take(&mut raw, page)).collect())
     }
 
+    /// Appends stored `bytes` of the frame, which lie within the run, without their page headers.
+    /// They are not verified.
+    pub(super) fn append_unverified(
+        &self,
+        bytes: Range<usize>,
+        page_bytes: usize,
+        target: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let pages = bytes.start / page_bytes..bytes.end.div_ceil(page_bytes);
+        let skipped = PAGE_HEADER_BYTES + bytes.start % page_bytes;
+        let at = self.layout.offset_of(pages.start as u32) + skipped as u64;
+        let lengths: Vec<usize> = pages
+            .map(|page| bytes.end.min((page + 1) * page_bytes) - bytes.start.max(page * page_bytes))
+            .collect();
+        nowait::append::<PAGE_HEADER_BYTES>(&self.file, at, &lengths, target)
+    }
+
     fn take(&self, raw: &mut Bytes, number: u32) -> Option<Page> {
         let Some(kept) = self.checksums_of(number).filter(|it| it.get().is_none()) else {
             // One pass over the whole page is quicker.

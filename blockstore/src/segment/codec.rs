@@ -441,12 +441,51 @@ impl FrameHead {
         // With its tag, a full block would need the allocator's next size, which is a quarter more.
         let tag_at = stored.end - TAG_BYTES as u32;
         let (mut data, tag) = (copy(stored.start..tag_at), copy(tag_at..stored.end));
+        self.open(key, block, &mut data, &tag)?;
+        Ok(data)
+    }
+
+    /// Whether the frame is encrypted and not compressed.
+    pub(crate) fn only_encrypts(&self) -> bool {
+        self.key.is_some() && self.codec.compression == Compression::None
+    }
+
+    /// The data of `blocks`, as slices of `stored`, which is their [`Self::stored_range`]. `None`
+    /// unless [`Self::only_encrypts`] holds and every block is authentic.
+    pub(crate) fn decrypt_in_place(
+        &self,
+        blocks: Range<u32>,
+        mut stored: Vec<u8>,
+    ) -> Option<Vec<Bytes>> {
+        let key = self.key.as_ref().filter(|_| self.only_encrypts())?;
+        let base = self.begins[blocks.start as usize];
+        let mut places = Vec::with_capacity(blocks.len());
+        for block in blocks {
+            let range = self.stored_range(block..block + 1);
+            let (start, end) = ((range.start - base) as usize, (range.end - base) as usize);
+            let (data, tag) = stored
+                .get_mut(start..end)?
+                .split_last_chunk_mut::<TAG_BYTES>()?;
+            self.open(key, block, data, &tag[..]).ok()?;
+            places.push(start..end - TAG_BYTES);
+        }
+        let data = Bytes::from(stored);
+        Some(places.into_iter().map(|place| data.slice(place)).collect())
+    }
+
+    fn open(
+        &self,
+        key: &LessSafeKey,
+        block: u32,
+        data: &mut [u8],
+        tag: &[u8],
+    ) -> Result<(), FrameFault> {
         let raw = self.incompressible[block as usize];
         let flag = if raw { INCOMPRESSIBLE } else { 0 };
         let aad = aad(&self.identity, self.codec, self.decoded_bytes, block, flag);
-        key.open_in_place_separate_tag(nonce(block), aad, &tag, &mut data)
+        key.open_in_place_separate_tag(nonce(block), aad, tag, data)
             .map_err(|_| FrameFault::Decrypt(block))?;
-        Ok(data)
+        Ok(())
     }
 
     fn decompress(

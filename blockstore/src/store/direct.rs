@@ -15,6 +15,7 @@ use super::fetch::{Reuse, Shared};
 use super::heads::Head;
 use crate::cache::PageKey;
 use crate::cache::disks::Disks;
+use crate::segment::codec::FrameHead;
 use crate::segment::layout::PAGE_BYTES;
 use crate::segment::page::Page;
 use crate::{FrameNumber, FrameRange};
@@ -22,6 +23,9 @@ use crate::{FrameNumber, FrameRange};
 /// Pages that a reader takes from the page cache on its own thread. The kernel's largest request
 /// has 17, and takes well under a millisecond unless they have to be decompressed.
 const DIRECT_PAGES_MAX: usize = 32;
+
+/// Blocks that are read and then decrypted together, while they are in the CPU's cache.
+const DECRYPTED_TOGETHER: u32 = 4;
 
 /// Enough for as many readers that each work through a page.
 const READ_LATELY_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("the number is not 0");
@@ -80,9 +84,17 @@ impl Shared {
         if pages.len() > pages_max || self.flights.lock().contains_key(&first) {
             return None;
         }
-        let stored = disk.read_cached(segment, frame, head.stored_pages(pages.clone())?)?;
+        let stored = head.stored_pages(pages.clone())?;
         let hits = stored.len() as u64;
-        let found = decode(&head, pages, stored)?;
+        let (found, shares_buffers) = match &head {
+            Head::Encoded(head) if head.only_encrypts() => {
+                (read_encrypted(disk, segment, frame, head, pages)?, true)
+            }
+            _ => {
+                let stored = disk.read_cached(segment, frame, stored)?;
+                (decode(&head, pages, stored)?, false)
+            }
+        };
         self.bucket.metrics().disk_hits.inc_by(hits);
         // Small sequential reads would otherwise load and verify their page many times, and hot data
         // would be decoded on every read.
@@ -90,7 +102,7 @@ impl Shared {
         let is_costly = found.len() == 1 || matches!(head, Head::Encoded(_));
         if reuse == Reuse::Likely && (head.is_compressed() || is_costly && is_repeated()) {
             for (page, data) in (first.page..).zip(&found) {
-                self.remember(segment, frame, page, data.clone(), false);
+                self.remember(segment, frame, page, data.clone(), shares_buffers);
             }
         }
         Some(found)
@@ -119,6 +131,25 @@ impl Shared {
         self.read_lately.0.lock().put(key, ());
         Some(data)
     }
+}
+
+/// Reads `blocks` into the buffers in which they are decrypted. A block's tag proves its content and
+/// its place, so the checksums of the stored pages would add nothing.
+fn read_encrypted(
+    disk: &Disks,
+    segment: SegmentId,
+    frame: FrameNumber,
+    head: &FrameHead,
+    blocks: Range<u32>,
+) -> Option<Vec<Bytes>> {
+    let mut found = Vec::with_capacity(blocks.len());
+    for start in blocks.clone().step_by(DECRYPTED_TOGETHER as usize) {
+        let part = start..blocks.end.min(start + DECRYPTED_TOGETHER);
+        let bytes = head.stored_range(part.clone());
+        let stored = disk.read_unverified(segment, frame, bytes, head.page_bytes())?;
+        found.extend(head.decrypt_in_place(part, stored)?);
+    }
+    Some(found)
 }
 
 /// The data of `pages`, from all of their `stored` pages, if those agree with `head`.

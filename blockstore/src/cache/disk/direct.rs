@@ -70,18 +70,51 @@ impl DiskTier {
         frame: FrameNumber,
         pages: Range<u32>,
     ) -> Option<Vec<Page>> {
-        let inner = &self.inner;
         let mut found = Vec::with_capacity(pages.len());
+        self.read_runs(segment, frame, pages, |run, part| {
+            found.extend(run.pages(part)?.ok_or(io::ErrorKind::InvalidData)?);
+            Ok(())
+        })?;
+        Some(found)
+    }
+
+    /// Stored `bytes` of a frame with pages of `page_bytes`. The caller must authenticate them.
+    pub(in crate::cache) fn read_unverified(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        bytes: Range<u32>,
+        page_bytes: usize,
+    ) -> Option<Vec<u8>> {
+        let each = page_bytes as u32;
+        let pages = bytes.start / each..bytes.end.div_ceil(each);
+        let mut found = Vec::with_capacity(bytes.len());
+        self.read_runs(segment, frame, pages, |run, part| {
+            let start = bytes.start.max(part.start * each) as usize;
+            let end = bytes.end.min(part.end * each) as usize;
+            run.append_unverified(start..end, page_bytes, &mut found)
+        })?;
+        Some(found)
+    }
+
+    /// Calls `read` for each file that has a part of `pages`, in order.
+    fn read_runs(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+        mut read: impl FnMut(&OpenRun, Range<u32>) -> io::Result<()>,
+    ) -> Option<()> {
+        let inner = &self.inner;
         for (key, part) in self.parts(segment, frame, pages)? {
-            let read = inner.open_run(&key).and_then(|run| run.pages(part));
-            let Ok(Some(pages)) = read.inspect_err(|error| inner.failed(error)) else {
+            if let Err(error) = inner.open_run(&key).and_then(|run| read(&run, part)) {
+                inner.failed(&error);
                 inner.index.lock().open.missed = Some(Instant::now());
                 return None;
-            };
-            found.extend(pages);
+            }
             inner.index.lock().files.get(&key);
         }
-        Some(found)
+        Some(())
     }
 
     /// Some `bytes` of a page that [`Self::read_cached`] has returned lately, verified.
