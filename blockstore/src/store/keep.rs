@@ -25,6 +25,10 @@ const DISK_QUEUE_BYTES_MIN: u64 = 16 << 20;
 /// there costs less than copying all of them in case they are read.
 const WRITTEN_IN_MEMORY_BYTES_MAX: u32 = 1 << 20;
 
+/// A frame that came along with another is decoded at once if it has at most so many blocks. Larger
+/// ones wait in the disk tier until they are read.
+const DECODED_ALONG_MAX: u32 = 8;
+
 impl Shared {
     /// The frames behind the one that was asked for came along; small files that were written together are read together.
     pub(super) fn harvest(
@@ -42,30 +46,45 @@ impl Shared {
         let page_bytes = codec.page_bytes();
         let base = frame.byte_range(first..first, page_bytes).start;
         let from = |at: u64| bytes.slice(((at - base) as usize).min(bytes.len())..);
-        let table = self.tables.lock().get(&segment).cloned();
-        // One that compaction has moved carries the name that it had before.
-        let origin = |frame| {
-            let entries = table.as_deref().map_or(&[][..], Vec::as_slice);
-            let entry = entries.binary_search_by_key(&frame, |entry| entry.frame);
-            let own = PageIdentity {
-                volume: self.volume,
-                segment,
-                frame,
-            };
-            entry.map_or(own, |at| entries[at].identity(self.volume))
-        };
         let is_cut = u64::from(end) * (page_bytes as u64) < u64::from(frame_bytes);
         if is_cut && codec.is_plain() {
             let rest = from(frame.byte_range(end..end, page_bytes).start);
-            self.harvest_plain(memory, (segment, frame), origin(frame), end, &rest);
+            let origin = self.known_origin(segment, frame);
+            self.harvest_plain(memory, (segment, frame), origin, end, &rest);
         }
-        let mut next = frame.start() + frame_extent_bytes(u64::from(frame_bytes), page_bytes);
+        let next = frame.start() + frame_extent_bytes(u64::from(frame_bytes), page_bytes);
+        let came_whole = first == 0 && next - base <= bytes.len() as u64;
+        if is_cut && !codec.is_plain() && came_whole {
+            self.harvest_frames(segment, base, bytes);
+        } else {
+            self.harvest_frames(segment, next, &from(next));
+        }
+    }
+
+    /// The name in a frame's pages. One that compaction has moved carries the name that it had before.
+    fn known_origin(&self, segment: SegmentId, frame: FrameNumber) -> PageIdentity {
+        let table = self.tables.lock().get(&segment).cloned();
+        let entries = table.as_deref().map_or(&[][..], Vec::as_slice);
+        let entry = entries.binary_search_by_key(&frame, |entry| entry.frame);
+        let own = PageIdentity {
+            volume: self.volume,
+            segment,
+            frame,
+        };
+        entry.map_or(own, |at| entries[at].identity(self.volume))
+    }
+
+    /// Caches the frames in `bytes`, which begin between two frames, at offset `base` of the object.
+    pub(super) fn harvest_frames(&self, segment: SegmentId, base: u64, bytes: &Bytes) {
+        let Some(memory) = &self.memory else { return };
+        let from = |at: u64| bytes.slice(((at - base) as usize).min(bytes.len())..);
+        let mut next = base;
         loop {
             next = next.next_multiple_of(FRAME_ALIGN);
             let Some(frame) = FrameNumber::at(next) else {
                 return;
             };
-            let (origin, rest) = (origin(frame), from(next));
+            let (origin, rest) = (self.known_origin(segment, frame), from(next));
             // Not verified yet: a wrong length leads to a place where no frame begins.
             let Some((_, codec, frame_bytes)) = peek(&rest).filter(|(.., bytes)| *bytes > 0) else {
                 return;
@@ -78,10 +97,7 @@ impl Shared {
                 let Ok(pages) = take_pages(&mut behind, &origin, 0, count) else {
                     return;
                 };
-                // Large ones are decoded when they are read.
-                if frame_bytes as usize <= PAGE_BYTES {
-                    self.harvest_encoded(memory, segment, frame, &pages);
-                }
+                self.harvest_encoded(memory, segment, frame, &pages);
                 let came = &rest[..rest.len() - behind.len()];
                 let frame_is = (codec, frame_bytes);
                 self.keep_along(segment, frame, 0..count, origin, came, frame_is);
@@ -152,20 +168,14 @@ impl Shared {
             return;
         };
         let blocks = 0..head.blocks();
-        let range = head.stored_range(blocks.clone());
-        let stored = match pages {
-            [only] => only.data.clone(),
-            _ => pages
-                .iter()
-                .flat_map(|page| &page.data[..])
-                .copied()
-                .collect(),
-        };
-        // Two pages that contradict each other, though each is sound.
-        let Some(stored) = stored.get(range.start as usize..range.end as usize) else {
+        // Two pages may contradict each other, though each is sound.
+        let agrees =
+            |page: &Page| page.codec == head.codec() && page.frame_bytes == head.stored_bytes();
+        if blocks.end > DECODED_ALONG_MAX || !pages.iter().all(agrees) {
             return;
-        };
-        for (page, data) in blocks.clone().zip(head.decode(blocks, stored)) {
+        }
+        let stored: Vec<Bytes> = pages.iter().map(|page| page.data.clone()).collect();
+        for (page, data) in blocks.clone().zip(head.decode_pages(blocks, &stored)) {
             if let Ok(data) = data {
                 let key = PageKey {
                     segment,

@@ -8,6 +8,9 @@
 //! takes everything behind it that was not fetched yet: the request costs more than the bytes. Where the caches do not hold that
 //! until it is read, more has to be fetched here and there before. Reads inside large frames, which read-ahead serves, take what
 //! they need.
+//!
+//! A later read in front of that takes the segment from its first frame, which is the only earlier
+//! place where a frame is known to begin.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -58,8 +61,8 @@ struct Fetched {
 }
 
 impl Fetched {
-    /// Bytes to take from `start` on for a read that goes on from no other, at least.
-    fn scattered(&mut self, start: u64, patience: &mut u32) -> u64 {
+    /// What to take for a read at `start` that goes on from no other, at least.
+    fn scattered(&mut self, start: u64, patience: &mut u32) -> Range<u64> {
         self.scattered += 1;
         if self.along.contains(&start) {
             // The caches did not hold it. One or two may have been on their way when it was asked for.
@@ -67,23 +70,28 @@ impl Fetched {
                 *self = Self::default();
                 *patience = (*patience * 2).min(PATIENCE_MAX);
             }
-            return 0;
+            return start..start;
         }
         let in_front = self.along.start.checked_sub(start);
         match in_front.filter(|bytes| *bytes <= FETCH_BYTES_MAX) {
             Some(bytes) => {
                 // What lies behind is not asked for again.
                 *patience = (*patience / 2).max(PATIENCE);
-                self.along.start = start;
+                let end = start + bytes;
+                self.along.start = if end <= FETCH_BYTES_MAX {
+                    start.min(HEADER_BYTES as u64)
+                } else {
+                    start
+                };
                 self.scattered = 0;
-                bytes
+                self.along.start..end
             }
             None if self.scattered >= *patience => {
                 self.along = start..start + FETCH_BYTES_MAX;
                 self.scattered = 0;
-                FETCH_BYTES_MAX
+                self.along.clone()
             }
-            None => 0,
+            None => start..start,
         }
     }
 }
@@ -109,13 +117,14 @@ impl Scans {
         // Its last frame was cut off, or the next one is the first that is missing.
         let goes_on =
             before.start < wanted.start && wanted.start.abs_diff(before.end) < PAGE_STRIDE as u64;
-        let length = match ended.filter(|_| wanted.start == HEADER_BYTES as u64) {
-            Some(ended) if before.end == 0 => ended * FACTOR,
-            _ if goes_on => (before.end - before.start) * FACTOR,
+        let grown =
+            |length: u64| wanted.start..wanted.start + (length * FACTOR).min(FETCH_BYTES_MAX);
+        let taken = match ended.filter(|_| wanted.start == HEADER_BYTES as u64) {
+            Some(ended) if before.end == 0 => grown(ended),
+            _ if goes_on => grown(before.end - before.start),
             _ => fetched.scattered(wanted.start, &mut last.patience),
         };
-        let length = length.min(FETCH_BYTES_MAX);
-        let reach = wanted.start..wanted.end.max(wanted.start + length);
+        let reach = taken.start..wanted.end.max(taken.end);
         fetched.last = reach.clone();
         reach
     }
@@ -169,8 +178,10 @@ mod tests {
             lengths(&scans, &[20]),
             [FETCH_BYTES_MAX / PAGE_STRIDE as u64]
         );
-        // What is in front of it, up to there. Two that were under way together want what has come by then.
-        assert_eq!(lengths(&scans, &[9, 45, 30, 2]), [11, 1, 1, 7]);
+        // All that is in front of it. Reads that were under way together want what has come by then.
+        let page = PAGE_STRIDE as u64;
+        assert_eq!(scans.reach(S, 9 * page..10 * page), 64..20 * page);
+        assert_eq!(lengths(&scans, &[45, 30, 2]), [1, 1, 1]);
     }
 
     #[test]

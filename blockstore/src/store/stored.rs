@@ -228,7 +228,9 @@ impl Shared {
             // What would come along could not be kept, or is fetched by the readers of this frame.
             _ => own.clone(),
         };
-        let along = self.responses.try_take(reach.end - own.end);
+        let along = self
+            .responses
+            .try_take(own.start - reach.start + reach.end - own.end);
         let reach = if along.is_some() { reach } else { own.clone() };
         // Bad bytes of the own bucket, if there is another one to get good ones from.
         let mut bad_copy = false;
@@ -248,6 +250,7 @@ impl Shared {
             if reach.end > own.end && (bytes.len() as u64) < reach.end - reach.start {
                 self.scans.ended(&reach);
             }
+            let (earlier, bytes) = split_earlier(bytes, own.start - reach.start);
             let mut origin = PageIdentity {
                 volume: self.volume,
                 segment,
@@ -323,6 +326,7 @@ impl Shared {
                 let pages = wanted.start..end;
                 self.keep_on_disk(segment, frame, pages, origin, &bytes, frame_is);
                 self.harvest(segment, frame, end, &bytes, wanted.start, frame_is);
+                self.harvest_frames(segment, reach.start, &earlier);
             }
             self.judge(
                 segment,
@@ -444,6 +448,16 @@ impl Shared {
         let detail = fault.map_or_else(String::new, |fault| fault.to_string());
         Err(self.corrupt(&at, 0, detail))
     }
+}
+
+/// Splits a response after the `length` bytes of earlier frames that came along. The rest is copied,
+/// so that a cached slice of it does not keep those in memory.
+fn split_earlier(mut bytes: Bytes, length: u64) -> (Bytes, Bytes) {
+    if length == 0 {
+        return (Bytes::new(), bytes);
+    }
+    let earlier = bytes.split_to(bytes.len().min(length as usize));
+    (earlier, Bytes::copy_from_slice(&bytes))
 }
 
 /// How many pages of `page_bytes` each `bytes` have, at least one.

@@ -156,6 +156,65 @@ async fn hot_data_of_an_encoded_frame_is_decoded_twice_at_most() {
     }
 }
 
+#[tokio::test]
+async fn encrypted_blocks_are_read_across_cache_files_and_verified_by_their_tags() {
+    let (rig, encoder) = (Rig::new(1, Rates::default()), encrypting(Compression::None));
+    let (directory, data) = (directory_on_disk(), noise(40 * PAGE_BYTES + 7, 1));
+    let with_uploads = StoreOptions {
+        cache_uploads: true,
+        ..options(directory.path(), 1 << 30)
+    };
+    let store = over(&rig, &encoder, with_uploads);
+    let (built, frames) = store
+        .build(SegmentId(1), vec![vec![data.clone()]])
+        .await
+        .unwrap();
+    store.put(built).await.unwrap();
+    store.flush_cache().await;
+    store.read(range(1, frames[0], 0, 1)).await.unwrap();
+    let cached = files(directory.path());
+    assert_eq!(cached.len(), 2);
+    for file in cached {
+        // This is the checksum of the file's first page.
+        let mut content = std::fs::read(&file).unwrap();
+        content[60] ^= 1;
+        std::fs::write(file, content).unwrap();
+    }
+    let at = 26 * PAGE_BYTES + 5;
+    let found = store
+        .read(range(1, frames[0], at, data.len() - at))
+        .now_or_never();
+    if store.shared.disk_for_direct_reads(SegmentId(1)).is_none() {
+        return eprintln!("skipped: the file system has no non-blocking reads");
+    }
+    assert!(found.expect("the read needs no task").unwrap() == data[at..]);
+}
+
+#[tokio::test]
+async fn the_small_files_of_a_segment_take_a_few_gets_in_any_order() {
+    const FILES: usize = 101;
+    let length = |n: usize| 5000 + n + usize::from(n % 5 == 3) * 100_000;
+    let contents: Vec<Bytes> = (0..FILES).map(|n| noise(length(n), n as u64 + 1)).collect();
+    for encoder in [FrameEncoder::default(), encrypting(Compression::None)] {
+        let rig = Rig::new(1, Rates::default());
+        let writer = over(&rig, &encoder, bare());
+        let frames = contents.iter().map(|data| vec![data.clone()]).collect();
+        let (built, frames) = writer.build(SegmentId(1), frames).await.unwrap();
+        writer.put(built).await.unwrap();
+        // In order, shuffled and backwards.
+        for step in [1, 37, FILES - 1] {
+            let reader = over(&rig, &encoder, StoreOptions::default());
+            let before = rig.failing.gets().0;
+            for n in (0..FILES).map(|n| n * step % FILES) {
+                let found = reader.read(range(1, frames[n], 0, length(n))).await;
+                assert!(found.unwrap() == contents[n], "file {n}");
+            }
+            let gets = rig.failing.gets().0 - before;
+            assert!(gets <= 10, "{gets} GETs in steps of {step}, {encoder:?}");
+        }
+    }
+}
+
 /// A proxy that has all objects, and rejects a range that begins beyond the end.
 #[derive(Debug)]
 struct Proxy(Bucket);
