@@ -33,6 +33,9 @@ pub const INLINE_FILE_CHARGE_MAX: u64 = 2 << 20;
 /// The sum of [`inline_charge`] up to which a volume accepts inline appends.
 pub const INLINE_VOLUME_CHARGE_MAX: u64 = 64 << 20;
 
+/// Extents of one `RestoreInline`, which then carries at most 256 KiB of file data.
+pub const EXTENTS_PER_RESTORE: usize = 64;
+
 /// Inline extents that one `Relocate` moves. Each changes two records.
 pub const INLINE_EXTENTS_PER_RELOCATE: usize = 256;
 

@@ -2,7 +2,7 @@
 //!
 //! Namespace: [`create`], [`link`], [`unlink`], [`rename`], [`set_attr`], [`xattr`], with [`dir`], [`trash`], [`privileges`] and [`posix_acl`] for what
 //! they share.
-//! Data: [`commit`], [`fallocate`], [`copy_range`], [`relocate`], [`erase`], [`reap`], with [`extents`] and [`segments`] for what they share.
+//! Data: [`commit`], [`fallocate`], [`copy_range`], [`relocate`], [`restore_inline`], [`erase`], [`reap`], with [`extents`] and [`segments`] for what they share.
 //! Both: [`put`], with [`object`] for what it keeps and [`upload`] for multipart uploads.
 //! The rest: [`batch`], [`volume`], [`session`], [`reserve`], [`retain`], [`remove_tree`]; [`quota`], with [`charge`] for what other commands have to do with quotas.
 
@@ -30,6 +30,7 @@ mod relocate_inline;
 pub(crate) mod remove_tree;
 pub(crate) mod rename;
 pub(crate) mod reserve;
+pub(crate) mod restore_inline;
 pub(crate) mod retain;
 pub(crate) mod segments;
 pub(crate) mod session;

@@ -3,6 +3,7 @@
 //! - [`reign`]: runs all of them in each term
 //! - [`slots`]: gives up what is kept for mirrors that are too far behind
 //! - `copies`: finds what a region's own bucket lacks
+//! - `kept`: restores the inline data that a promoted mirror has kept
 //! - [`pins`]: moves forward what is shown of a region's own bucket
 //! - [`trash`]: removes hours of the trash that are over; [`trash_names`]: notes there what its entries can't hold
 //! - [`room`]: stops what grows before the metadata's disks are full
@@ -10,6 +11,7 @@
 
 pub mod beats;
 mod copies;
+mod kept;
 pub mod pins;
 pub mod reign;
 pub mod room;

@@ -7,6 +7,7 @@
 //! - [`local`]: records of the cluster that no volume's history holds
 //! - [`group`]: one applied group, written as one batch
 //! - `copies`: what this region's bucket lacks; `copy_state`: what that comes to
+//! - `kept`: inline data that a mirror keeps for segments which that bucket lacks
 //! - `pins`: records held as they were at one position; `shown`: kept on disk, when that position stands still
 //! - `dirty`: segments that proxies have yet to upload
 //! - `backups`: what a backup retains; `scratch`: a temporary database into which one is replayed
@@ -26,6 +27,7 @@ mod emptied;
 pub mod group;
 mod halves;
 pub mod identity;
+mod kept;
 pub mod local;
 pub mod log;
 mod mirrors;

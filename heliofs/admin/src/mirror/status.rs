@@ -114,6 +114,8 @@ pub struct ReplicaBucket {
     pub pending_bytes: u64,
     /// How many segments could not be copied.
     pub quarantined_segments: u64,
+    /// The size of the inline data that the nodes keep until its segments are copied.
+    pub kept_inline_bytes: u64,
     /// How many segments were copied.
     pub copied_segments: u64,
     /// Their total size.
@@ -354,6 +356,7 @@ impl ReplicaBucket {
             pending_segments: copies.pending_segments,
             pending_bytes: copies.pending_bytes,
             quarantined_segments: copies.quarantined_segments,
+            kept_inline_bytes: copies.kept_inline_bytes,
             copied_segments: copies.copied_segments,
             copied_bytes: copies.copied_bytes,
             pulled_bytes: copies.pulled_bytes,

@@ -245,10 +245,11 @@ pub(super) fn tell_elsewhere(
             _ => None,
         };
         let Some(page) = page else { continue };
-        let mut segments: Vec<u64> = page.extents.iter().map(|extent| extent.segment).collect();
+        let stored = page.extents.iter().filter(|extent| !extent.is_inline());
+        let mut segments: Vec<u64> = stored.map(|extent| extent.segment).collect();
         segments.sort_unstable();
         segments.dedup();
-        for segment in segments.into_iter().filter(|segment| *segment != 0) {
+        for segment in segments {
             let not_walked = walk.walk != 0 && walk.first_walk && segment > walk.walked;
             let missing = state.missing(volume, SegmentId(segment));
             let missing = missing.map_err(store_error)?;

@@ -3,6 +3,7 @@
 mod backups;
 mod copies;
 mod dirty;
+mod kept;
 mod mirror;
 mod objects;
 mod regions;
@@ -228,6 +229,7 @@ struct Group<'g, 'e> {
     /// Taken off the deletion queue in this group.
     unqueued: BTreeSet<(VolumeId, SegmentId)>,
     missing: copies::Missing,
+    kept: kept::Unwritten,
     copies_changed: BTreeSet<VolumeId>,
     items: Vec<AppliedItem<'e>>,
     volumes_changed: bool,
@@ -256,6 +258,7 @@ impl State {
             freed: BTreeMap::new(),
             unqueued: BTreeSet::new(),
             missing: copies::Missing::new(),
+            kept: kept::Unwritten::new(),
             copies_changed: BTreeSet::new(),
             items: Vec::new(),
             volumes_changed: false,
@@ -439,6 +442,7 @@ impl<'e> Group<'_, 'e> {
             if mirrored && let Some(v1::command::Op::Relocate(relocate)) = &command.op {
                 self.note_relocated(volume, relocate)?;
             }
+            self.note_kept(&command, &applied, mirrored)?;
         }
         for segment in applied.freed {
             let elsewhere = match dual {
@@ -449,6 +453,9 @@ impl<'e> Group<'_, 'e> {
             if !elsewhere {
                 let bytes = freed_length(volume, segment, &applied.changes)?;
                 self.queue_deletion(volume, (segment, bytes), applied.time, applied.position)?;
+            }
+            if matches!(command.op, Some(v1::command::Op::RestoreInline(_))) {
+                self.stop_copying(volume, segment, applied.time)?;
             }
         }
         self.items.push(AppliedItem {

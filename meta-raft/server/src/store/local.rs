@@ -19,6 +19,7 @@
 //! | `L` volume, name | MirrorSlot: what is kept for a mirror |
 //! | `C` volume, seq (u64), epoch (u32), segment | nothing: the segment is missing since that position, and may be copied |
 //! | `c` volume, segment | MissingSegment: this region's bucket lacks it |
+//! | `K` volume, segment, frame (u32), offset (u64), length (u64) | extent record: inline data that was moved to this place of a missing segment |
 //! | `O` volume | CopyState: how far this region's bucket is |
 //! | `H` volume | nothing: the volume's records lie in the upper half of the keys, with the highest bit set |
 //! | `I` volume | MirrorIncoming: a copy that is being loaded; its records lie in the half that is not in use |
@@ -54,6 +55,7 @@ const PLACE: u8 = b'P';
 const SLOT: u8 = b'L';
 const PENDING: u8 = b'C';
 const MISSING: u8 = b'c';
+const KEPT: u8 = b'K';
 const COPIES: u8 = b'O';
 const UPPER: u8 = b'H';
 const INCOMING: u8 = b'I';
@@ -63,7 +65,7 @@ const REGIONS: u8 = b'R';
 const BACKUP: u8 = b'B';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 16] = [
+const TAGS: [u8; 17] = [
     BACKUP,
     REGIONS,
     DIRTY,
@@ -76,6 +78,7 @@ const TAGS: [u8; 16] = [
     SLOT,
     PENDING,
     MISSING,
+    KEPT,
     COPIES,
     UPPER,
     INCOMING,
@@ -278,6 +281,41 @@ pub fn missing(volume: VolumeId, segment: SegmentId) -> Vec<u8> {
 /// All segments of a volume that this region's bucket lacks.
 pub fn all_missing(volume: VolumeId) -> KeyRange {
     range(MISSING, volume)
+}
+
+/// Inline data that was moved to this range of a frame.
+pub(super) fn kept(
+    volume: VolumeId,
+    segment: SegmentId,
+    frame: u32,
+    offset: u64,
+    length: u64,
+) -> Vec<u8> {
+    let parts: [&[u8]; 4] = [
+        &segment.0.to_be_bytes(),
+        &frame.to_be_bytes(),
+        &offset.to_be_bytes(),
+        &length.to_be_bytes(),
+    ];
+    key(KEPT, volume, &parts)
+}
+
+/// The segment and the offset in a key of [`kept`].
+pub(super) fn decode_kept(key: &[u8]) -> Option<(SegmentId, u64)> {
+    let segment = u64::from_be_bytes(*key.get(5..)?.first_chunk()?);
+    let offset = u64::from_be_bytes(*key.get(17..)?.first_chunk()?);
+    Some((SegmentId(segment), offset))
+}
+
+/// All inline data that is kept for a segment.
+pub(super) fn kept_of(volume: VolumeId, segment: SegmentId) -> KeyRange {
+    let end = kept(volume, segment, u32::MAX, u64::MAX, u64::MAX);
+    (kept(volume, segment, 0, 0, 0), end)
+}
+
+/// All inline data that is kept for a volume.
+pub(super) fn all_kept(volume: VolumeId) -> KeyRange {
+    range(KEPT, volume)
 }
 
 /// How far this region's bucket is.

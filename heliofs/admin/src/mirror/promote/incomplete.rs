@@ -1,6 +1,7 @@
 //! Which files of a mirror refer to objects that are not in its own bucket.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
@@ -19,6 +20,9 @@ const ASKED_AT_ONCE: usize = 32;
 
 /// Segments that are asked for by id; with more, all extents are asked for and looked through here.
 const ASKED_BY_ID_MAX: usize = 2000;
+
+/// How often a promoted volume is asked whether its inline data is restored.
+const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// The files that need objects which only the source bucket has.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +46,18 @@ pub(super) fn as_fields<S: Serializer>(
 }
 
 impl Incomplete {
+    /// Like [`Self::find`], once a promoted volume has restored the inline data that it has kept.
+    pub(super) async fn remaining(target: &Target) -> Result<Self> {
+        loop {
+            let all = target.cluster.mirror_status(Some(&target.volume)).await?;
+            let copies = all.into_iter().find_map(|status| status.copies);
+            if copies.is_none_or(|it| it.kept_inline_bytes == 0) {
+                return Self::find(target).await;
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+    }
+
     /// Looks for all of them, in pages: one pass over the volume's extents.
     pub(super) async fn find(target: &Target) -> Result<Self> {
         let mut missing = BTreeSet::new();

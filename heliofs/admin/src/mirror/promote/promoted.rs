@@ -113,7 +113,7 @@ impl Promoted {
     pub(super) async fn look(&mut self, target: &Target, until: Instant) {
         let Self::Begun(begun) = self else { return };
         let found = match begun.forced && begun.source_only > 0 {
-            true => tokio::time::timeout_at(until.into(), Incomplete::find(target))
+            true => tokio::time::timeout_at(until.into(), Incomplete::remaining(target))
                 .await
                 .unwrap_or_else(|_| Err(Error::new("the search timed out"))),
             false => Ok(Incomplete::default()),

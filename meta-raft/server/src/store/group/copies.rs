@@ -22,7 +22,7 @@ const MADE_OF_MAX: usize = 256;
 pub(super) type Missing = BTreeMap<(VolumeId, SegmentId), Option<v1::MissingSegment>>;
 
 impl Group<'_, '_> {
-    fn missing(
+    pub(super) fn missing(
         &self,
         volume: VolumeId,
         segment: SegmentId,
@@ -163,6 +163,20 @@ impl Group<'_, '_> {
             for (_, whole) in known.watched.range_mut(from..to) {
                 *whole = false;
             }
+        }
+    }
+
+    /// A segment was freed because its data is inline again. A target must not wait for it, since
+    /// its bucket may be lost.
+    pub(super) fn stop_copying(
+        &mut self,
+        volume: VolumeId,
+        segment: SegmentId,
+        time: UnixNanos,
+    ) -> Result<(), ApplyError> {
+        match self.missing(volume, segment)? {
+            Some(freed) => self.drop_kept(volume, segment, &freed, time),
+            None => Ok(()),
         }
     }
 
@@ -320,6 +334,7 @@ impl Group<'_, '_> {
         for segment in report.stored.iter().copied().map(SegmentId) {
             match self.missing(volume, segment)? {
                 Some(old) => {
+                    self.release_kept(volume, segment)?;
                     self.set_missing(volume, segment, Some(&old), None);
                     let copies = &mut self.memory.known(volume)?.copies;
                     copies.copied_segments += 1;

@@ -451,6 +451,7 @@ impl<'e> Group<'_, 'e> {
         self.delete_local_range(local::all_dirty(volume));
         self.delete_local_range(local::all_pending(volume));
         self.delete_local_range(local::all_missing(volume));
+        self.delete_local_range(local::all_kept(volume));
         self.delete_local_range(local::all_deletions(volume));
         self.delete_local_range(local::all_deletions_of(volume));
         self.delete_local_range(local::incoming_sums(volume));
@@ -477,6 +478,7 @@ impl<'e> Group<'_, 'e> {
                 pending_segments: 0,
                 pending_bytes: 0,
                 quarantined_segments: 0,
+                kept_inline_bytes: 0,
                 gaps: Vec::new(),
                 shown: before.copies.shown.filter(|_| goes_on),
                 ..before.copies

@@ -1,0 +1,184 @@
+//! Small synced writes that a mirror has applied survive the loss of the source and its bucket.
+
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::Path;
+
+use crate::support::mirror::{Regions, VOLUME, assert_mirror_equal, catch_up, mirror_of, tree};
+use crate::support::{Cluster, Mount, noise, scratch};
+
+const RECORD: usize = 700;
+
+/// The mirror has a replica bucket, but nobody copies into it.
+fn regions(mirror_nodes: usize, format: &[&str]) -> Regions {
+    let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    let regions = Regions {
+        mirror: mirror_of(&source, &source.url(), mirror_nodes, &[]),
+        source,
+        buckets: scratch(),
+    };
+    let (url, bucket) = (regions.source.volume_url(VOLUME), regions.bucket("source"));
+    let mut command = vec!["format", &url, "--bucket", bucket.to_str().unwrap()];
+    command.extend(["--no-backup", "--trash-days", "0"]);
+    command.extend(format);
+    regions.source.run(&command).success();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    regions.give_bucket(&[]).success();
+    regions.complete();
+    regions
+}
+
+/// A mount that neither compacts nor uploads a write before it is synced.
+fn mount(cluster: &Cluster, key: &[&str]) -> Mount {
+    let mut flags = vec!["--no-bgjob", "--flush-age", "60s"];
+    flags.extend(key);
+    Mount::of(cluster, VOLUME, &flags)
+}
+
+fn append_synced(path: &Path, data: &[u8]) {
+    let mut file = File::options()
+        .append(true)
+        .create(true)
+        .open(path)
+        .unwrap();
+    for record in data.chunks(RECORD) {
+        file.write_all(record).unwrap();
+        file.sync_data().unwrap();
+    }
+}
+
+/// Moves the inline data to the bucket, and rewrites sparse segments.
+fn compact(cluster: &Cluster, key: &[&str]) {
+    let url = cluster.volume_url(VOLUME);
+    let mut command = vec!["compact", &url, "--live-percent", "99"];
+    command.extend(key);
+    cluster.run(&command).success();
+}
+
+fn kept_bytes(regions: &Regions) -> u64 {
+    regions.copies()["kept_inline_bytes"].as_u64().unwrap()
+}
+
+/// Destroys the source region, and promotes the mirror. No file may be incomplete.
+fn fail_over(regions: &mut Regions, mut writer: Mount) {
+    regions.source.kill_node(0);
+    writer.process.kill();
+    fs::rename(regions.bucket("source"), regions.bucket("lost")).unwrap();
+    let url = regions.mirror_url();
+    let promote = [
+        "mirror",
+        "promote",
+        &url,
+        "--force",
+        "--i-know-the-source-is-dead",
+        "--json",
+    ];
+    let promoted = regions.mirror.run(&promote).success().json();
+    assert_eq!(promoted["incomplete_files"], 0, "{promoted}");
+    assert_eq!(kept_bytes(regions), 0);
+}
+
+fn lose_the_source_bucket(mirror_nodes: usize, format: &[&str], key: &[&str]) {
+    let mut regions = regions(mirror_nodes, format);
+    let writer = mount(&regions.source, key);
+    let files = writer.join("files");
+    fs::create_dir_all(files.join("db")).unwrap();
+    for (name, length) in [("db/tiny", 100), ("db/table", 9000), ("db/cut", 12_000)] {
+        append_synced(&files.join(name), &noise(length, length as u64));
+    }
+    compact(&regions.source, key);
+
+    // The moved data is compacted again, cloned, and partly overwritten.
+    let open = |name: &str| File::options().write(true).open(files.join(name)).unwrap();
+    open("db/cut").set_len(5001).unwrap();
+    compact(&regions.source, key);
+    let url = regions.source.volume_url(VOLUME);
+    regions
+        .source
+        .run(&["clone", &url, "files/db", "files/clone"])
+        .success();
+    let table = open("db/table");
+    table.write_all_at(b"overwritten", 5000).unwrap();
+    table.sync_data().unwrap();
+    drop(table);
+
+    // A log has moved records, inline records, and records that may not have reached the mirror.
+    let log = noise(30 * RECORD, 1);
+    let (moved, applied) = (15 * RECORD, 20 * RECORD);
+    append_synced(&writer.join("log"), &log[..moved]);
+    compact(&regions.source, key);
+    append_synced(&writer.join("log"), &log[moved..applied]);
+    let expected = tree(&files);
+    assert!(expected.contains_key(Path::new("clone/table")));
+    assert_mirror_equal(&regions.source, &regions.mirror, VOLUME);
+    assert!(kept_bytes(&regions) > 0);
+    assert!(regions.objects("mirror").is_empty());
+    append_synced(&writer.join("log"), &log[applied..]);
+    fail_over(&mut regions, writer);
+
+    let check = || {
+        let reader = mount(&regions.mirror, key);
+        assert_eq!(tree(&reader.join("files")), expected);
+        let found = fs::read(reader.join("log")).unwrap();
+        assert!(found.len() >= applied && log.starts_with(&found));
+        reader.unmount();
+        regions
+            .mirror
+            .run(&["fsck", &regions.mirror_url()])
+            .success();
+    };
+    check();
+    compact(&regions.mirror, key);
+    assert!(!regions.objects("mirror").is_empty());
+    check();
+    regions.mirror.assert_replicas_equal(VOLUME);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn synced_writes_and_their_clones_survive_the_source_bucket_without_a_worker() {
+    lose_the_source_bucket(3, &[], &[]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn encrypted_writes_survive_although_the_promotion_has_no_key() {
+    let directory = scratch();
+    let passphrase = directory.path().join("passphrase");
+    fs::write(&passphrase, "correct horse battery staple\n").unwrap();
+    fs::set_permissions(&passphrase, Permissions::from_mode(0o600)).unwrap();
+    let format = [
+        "--encrypt",
+        "--passphrase-file",
+        passphrase.to_str().unwrap(),
+    ];
+    lose_the_source_bucket(1, &format, &format[1..]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn inline_data_is_kept_across_a_restart_until_its_segment_is_copied() {
+    let mut regions = regions(1, &[]);
+    let writer = mount(&regions.source, &[]);
+    let log = noise(20 * RECORD, 2);
+    let (first, second) = log.split_at(10 * RECORD);
+    let write = |regions: &Regions, records: &[u8]| {
+        append_synced(&writer.join("log"), records);
+        compact(&regions.source, &[]);
+        catch_up(&regions.source, &regions.mirror, VOLUME);
+        assert!(kept_bytes(regions) > 0);
+    };
+    write(&regions, first);
+    regions.worker(&[]).success();
+    assert_eq!(kept_bytes(&regions), 0);
+
+    write(&regions, second);
+    regions.mirror.kill_node(0);
+    regions.mirror.start_node(0);
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    fail_over(&mut regions, writer);
+    let reader = mount(&regions.mirror, &[]);
+    assert!(fs::read(reader.join("log")).unwrap() == log);
+    reader.unmount();
+}

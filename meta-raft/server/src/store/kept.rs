@@ -1,0 +1,159 @@
+//! Reads the inline data that a mirror keeps while the replica bucket lacks its segment.
+//!
+//! The data is stored under its place in the segment and not under a file, so it also serves
+//! clones, snapshots and what remains after a partial overwrite. Nothing here needs the volume key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
+use heliofs_proto::limits::INLINE_BYTES_MAX;
+use heliofs_proto::v1;
+use meta_core::Corruption;
+use meta_core::records::{ExtentData, ExtentRecord, Record};
+
+use super::local::{self, KeyRange};
+use super::state::{Generation, State};
+
+/// Encoded inline extents by their local key.
+pub(super) type Records = BTreeMap<Vec<u8>, Bytes>;
+
+/// A range of a decoded frame.
+#[derive(Clone, Copy)]
+pub(super) struct Span {
+    pub(super) segment: SegmentId,
+    pub(super) frame: u32,
+    pub(super) offset: u64,
+    pub(super) length: u64,
+}
+
+impl Span {
+    fn end(self) -> u64 {
+        self.offset.saturating_add(self.length)
+    }
+
+    /// The keys of all records that may overlap it.
+    pub(super) fn keys(self, volume: VolumeId) -> KeyRange {
+        let key = |offset| local::kept(volume, self.segment, self.frame, offset, 0);
+        let first = self.offset.saturating_sub(INLINE_BYTES_MAX as u64);
+        (key(first), key(self.end()))
+    }
+
+    /// Cuts the records under [`Self::keys`] to parts that are inside the span and do not overlap.
+    /// Each comes with its distance from the start of the span.
+    pub(super) fn parts(self, records: &Records) -> Result<Vec<(u64, ExtentRecord)>, Corruption> {
+        let (mut parts, mut next) = (Vec::new(), self.offset);
+        for (key, value) in records {
+            let (_, start) = decode_key(key)?;
+            let extent = ExtentRecord::decode(key, value)?;
+            let (from, to) = (start.max(next), self.end().min(start + extent.length));
+            if from < to {
+                parts.push((from - self.offset, extent.part(from - start, to - from)));
+                next = to;
+            }
+        }
+        Ok(parts)
+    }
+}
+
+fn decode_key(key: &[u8]) -> Result<(SegmentId, u64), Corruption> {
+    local::decode_kept(key).ok_or_else(|| Corruption::Record {
+        key: key.to_vec(),
+        why: "the key of kept inline data is too short",
+    })
+}
+
+fn unreadable(error: rocksdb::Error) -> Corruption {
+    Corruption::Store(format!("kept inline data: {error}"))
+}
+
+pub(super) fn read(generation: &Generation, keys: KeyRange) -> Result<Records, Corruption> {
+    let mut records = Records::new();
+    for item in generation.local_range(keys) {
+        let (key, value) = item.map_err(unreadable)?;
+        records.insert(key.into_vec(), Bytes::from(value));
+    }
+    Ok(records)
+}
+
+impl State {
+    /// The segments for which inline data is kept.
+    pub(crate) fn kept_segments(
+        &self,
+        volume: VolumeId,
+    ) -> Result<BTreeSet<SegmentId>, Corruption> {
+        let generation = self.generation();
+        let (mut from, to) = local::all_kept(volume);
+        let mut segments = BTreeSet::new();
+        loop {
+            let Some(item) = generation.local_range((from, to.clone())).next() else {
+                return Ok(segments);
+            };
+            let (segment, _) = decode_key(&item.map_err(unreadable)?.0)?;
+            segments.insert(segment);
+            from = local::kept_of(volume, segment).1;
+        }
+    }
+
+    /// The parts of a file's extent that can be restored from kept inline data.
+    pub(crate) fn restorable(
+        &self,
+        volume: VolumeId,
+        ino: Ino,
+        offset: u64,
+        extent: &ExtentRecord,
+    ) -> Result<Vec<v1::RestoredExtent>, Corruption> {
+        let ExtentData::Segment {
+            segment,
+            frame,
+            frame_offset,
+        } = extent.data
+        else {
+            return Ok(Vec::new());
+        };
+        let span = Span {
+            segment,
+            frame,
+            offset: frame_offset.into(),
+            length: extent.length,
+        };
+        let parts = span.parts(&read(&self.generation(), span.keys(volume))?)?;
+        let restored = parts.into_iter().map(|(skip, part)| v1::RestoredExtent {
+            ino: ino.0,
+            offset: offset + skip,
+            segment: segment.0,
+            frame,
+            // An extent ends within its frame.
+            frame_offset: frame_offset + skip as u32,
+            record: part.encode(),
+        });
+        Ok(restored.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_stay_inside_the_span_and_skip_overlaps_and_holes() {
+        let inline = |text: &'static str| ExtentRecord {
+            length: text.len() as u64,
+            seq: 1,
+            data: ExtentData::Inline(text.into()),
+        };
+        let span = Span {
+            segment: SegmentId(300),
+            frame: 4,
+            offset: 2,
+            length: 8,
+        };
+        let records = [(0, "a"), (0, "abcd"), (3, "def"), (8, "ijkl")].map(|(offset, text)| {
+            let length = text.len() as u64;
+            let key = local::kept(VolumeId(1), span.segment, span.frame, offset, length);
+            (key, inline(text).encode())
+        });
+        let expected = [(0, inline("cd")), (2, inline("ef")), (6, inline("ij"))];
+        assert_eq!(span.parts(&Records::from(records)).unwrap(), expected);
+    }
+}
