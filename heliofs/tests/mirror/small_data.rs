@@ -65,6 +65,7 @@ fn fail_over(regions: &mut Regions, mut writer: Mount) {
     regions.source.kill_node(0);
     writer.process.kill();
     fs::rename(regions.bucket("source"), regions.bucket("lost")).unwrap();
+    fs::create_dir(regions.bucket("source")).unwrap();
     let url = regions.mirror_url();
     let promote = [
         "mirror",
