@@ -1,8 +1,8 @@
 //! The index of inline appends, which bounds them and lets clients find them.
 //!
-//! An inline append is an inline extent that ends after a file's first 4 KiB, whichever command
-//! wrote it. It stays in the metadata only until a client has copied it to a segment. The index
-//! has a charge for each such extent, a sum for each file and a sum for the volume.
+//! An inline append is an inline extent that is encrypted or ends after a file's first 4 KiB,
+//! whichever command wrote it. It stays in the metadata only until a client has copied it to a
+//! segment. The index has a charge for each such extent, a sum for each file and one for the volume.
 //!
 //! Dumps leave the index out, and [`Rebuild`] derives it again. An earlier release loads a dump
 //! without doing so. An extent may therefore lack its entry, but an entry never lacks its extent.
@@ -12,8 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, VolumeId};
+use heliofs_proto::inline::encrypted_charge;
 use heliofs_proto::limits::{
-    CORE_LEVEL_FAST_PATHS, INLINE_FILE_CHARGE_MAX, INLINE_VOLUME_CHARGE_MAX, inline_charge,
+    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SMALL_DATA, INLINE_FILE_CHARGE_MAX, INLINE_VOLUME_CHARGE_MAX,
+    inline_charge,
 };
 use heliofs_proto::v1::StoredRecord;
 
@@ -25,13 +27,25 @@ use crate::records::{ChargeRecord, ExtentData, ExtentRecord, Record, SettingsRec
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
-/// Copies may exceed the limits by this factor, so that a file or a volume that is at its limit
-/// can still be cloned.
+/// At feature version 14, copies may exceed the limits by this factor, so that a file or a volume
+/// that is at its limit can still be cloned.
 const COPY_FACTOR: u64 = 2;
+
+/// The volume's limit for copies from feature version 15 on. A tree that was just written may be
+/// inline up to the limit for commits, and can then still be cloned 15 times before it has moved.
+const COPY_CHARGE_MAX: u64 = 16 * INLINE_VOLUME_CHARGE_MAX;
+
+/// The volume's limit for commits in batches. They have been acknowledged, so this only stops a
+/// client that ignores its allowance, and is far above what commits and copies can leave.
+const BATCH_CHARGE_MAX: u64 = 4 * COPY_CHARGE_MAX;
 
 /// What the extent at `offset` counts towards the limits; 0 unless it is an inline append.
 pub(crate) fn charge(offset: u64, extent: &ExtentRecord) -> u64 {
     match extent.data {
+        // Each part of a block stores all of it.
+        ExtentData::Inline(_) if let Some((block, _)) = extent.encrypted_block() => {
+            encrypted_charge(block.len() as u64)
+        }
         ExtentData::Inline(_) => inline_charge(offset, extent.length),
         ExtentData::Segment { .. } => 0,
     }
@@ -84,16 +98,30 @@ pub(crate) fn limit_commit<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<()> {
 /// Like [`limit_commit`], for a copy. The kernel then reads and writes the data instead. A snapshot
 /// has no such fallback, and only an administrator can take one.
 pub(crate) fn limit_copy<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<()> {
-    match txn.caller.snapshot {
-        true => Ok(()),
-        false => limit(txn, ino, COPY_FACTOR),
+    if txn.caller.snapshot {
+        Ok(())
+    } else if txn.core_level >= CORE_LEVEL_SMALL_DATA {
+        // Batches and cuts can take a file over any limit, and it must remain possible to clone it.
+        limit_volume(txn, COPY_CHARGE_MAX)
+    } else {
+        limit(txn, ino, COPY_FACTOR)
     }
 }
 
+/// Like [`limit_commit`], for a commit in a batch.
+pub(crate) fn limit_batch<V: View>(txn: &Txn<V>) -> OpResult<()> {
+    limit_volume(txn, BATCH_CHARGE_MAX)
+}
+
 fn limit<V: View>(txn: &Txn<V>, ino: Ino, factor: u64) -> OpResult<()> {
-    let file = read(txn, &keys::inline_file(txn.volume, ino))?;
-    let volume = read(txn, &keys::inline_volume(txn.volume))?;
-    if file > factor * INLINE_FILE_CHARGE_MAX || volume > factor * INLINE_VOLUME_CHARGE_MAX {
+    if read(txn, &keys::inline_file(txn.volume, ino))? > factor * INLINE_FILE_CHARGE_MAX {
+        return Err(FsError::NotSupported.into());
+    }
+    limit_volume(txn, factor * INLINE_VOLUME_CHARGE_MAX)
+}
+
+fn limit_volume<V: View>(txn: &Txn<V>, max: u64) -> OpResult<()> {
+    if read(txn, &keys::inline_volume(txn.volume))? > max {
         return Err(FsError::NotSupported.into());
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The highest behaviour that this build can apply. A volume's `core_level` is raised only by a logged command.
-pub const CORE_LEVEL_MAX: u32 = 14;
+pub const CORE_LEVEL_MAX: u32 = 15;
 
 /// What [`core_level_known`] answers.
 static KNOWN: AtomicU32 = AtomicU32::new(CORE_LEVEL_MAX);
@@ -51,7 +51,9 @@ pub const CORE_LEVEL_VERSIONS: u32 = 10;
 /// takes effect twice.
 pub const CORE_LEVEL_MOUNTS: u32 = 11;
 
-pub use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SAFE_CLOSE};
+pub use heliofs_proto::limits::{
+    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SAFE_CLOSE, CORE_LEVEL_SMALL_DATA,
+};
 
 /// Reservations of a volume. They share a record of some 30 bytes for each, which commits rewrite.
 /// A mount that gets none waits in `close`.

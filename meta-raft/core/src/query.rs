@@ -22,10 +22,10 @@ pub mod space;
 pub mod volume;
 pub mod work;
 
-pub use data::get_extents;
+pub use data::{get_extents, inline_charge};
 pub use deferring::{holds, may_defer, passed_over};
 pub use dir::{Child, children, lookup, read_dir, walk, walk_below};
-pub use inline::find_inline;
+pub use inline::{find_inline, list_inline, read_inline};
 pub use inode::{enclosure, get_attr, get_version, get_xattr, list_xattr, read_link};
 pub use objects::{Listed, find, list_keys};
 pub use quota::{quota_room, quotas};

@@ -117,6 +117,9 @@ fn corpus() -> Vec<Bytes> {
         inode.encode(),
         extent(in_segment).encode(),
         extent(ExtentData::Inline(Bytes::from_static(b"bytes"))).encode(),
+        ExtentRecord::encrypted(&[7; 50], 4, 5, 9)
+            .expect("the block contains the range")
+            .encode(),
         NameRecord {
             ino: Ino(5),
             kind: FileKind::Directory,

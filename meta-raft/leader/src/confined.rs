@@ -277,6 +277,7 @@ impl Confined {
             invalidations,
             pong: _,
             defer_ms: _,
+            inline_limit: _,
             moved: _,
             session_ended: _,
             recalls,
@@ -377,7 +378,14 @@ impl Confined {
                 | response::Body::Summary(_),
             )
             | None => {}
-            // These are the extents of one file inside.
+            Some(response::Body::Maintained(v1::Maintained {
+                answer: Some(v1::maintained::Answer::InlineFiles(page)),
+            })) => {
+                for file in &mut page.files {
+                    self.show_ino(&mut file.parent);
+                }
+            }
+            // These are the extents of files inside.
             Some(response::Body::Maintained(v1::Maintained {
                 answer: Some(v1::maintained::Answer::Inline(_)),
             })) => {}
@@ -439,6 +447,7 @@ fn numbers_of_change(change: &mut v1::Change) -> Vec<&mut u64> {
         Some(Change::Unlink(op)) => vec![&mut op.parent],
         Some(Change::Rename(op)) => vec![&mut op.parent, &mut op.new_parent],
         Some(Change::SetAttr(op)) => vec![&mut op.ino],
+        Some(Change::Commit(file)) => vec![&mut file.ino],
         None => Vec::new(),
     }
 }
@@ -486,6 +495,19 @@ fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
                     ..
                 })),
         }) => ino,
+        Body::Maintain(v1::Maintain {
+            ask:
+                Some(
+                    v1::maintain::Ask::ListInline(v1::ListInline { inos, .. })
+                    | v1::maintain::Ask::ReadInline(v1::ReadInline { inos, .. }),
+                ),
+        }) => {
+            // A listing without files is one of the whole volume.
+            if !(1..=heliofs_proto::inline::FILES_PER_QUERY).contains(&inos.len()) {
+                return Err(FsError::NotPermitted);
+            }
+            return Ok(Numbers::Of(inos.iter_mut().collect()));
+        }
         Body::TakeDeletions(_) | Body::TakeCopies(_) | Body::Maintain(_) => {
             return Err(FsError::NotPermitted);
         }
@@ -541,6 +563,7 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         | Op::SessionEnd(_)
         | Op::Reap(_)
         | Op::EraseStep(_)
+        | Op::RestoreInline(_)
         | Op::RemoveTreeStep(_)
         | Op::Hold(_)
         | Op::Yielded(_)

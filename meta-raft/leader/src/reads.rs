@@ -266,6 +266,7 @@ pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
             | Op::Relocate(_)
             | Op::Reap(_)
             | Op::EraseStep(_)
+            | Op::RestoreInline(_)
             | Op::RemoveTreeStep(_)
             | Op::QuotaSet(_)
             | Op::QuotaRemove(_)
@@ -301,6 +302,7 @@ fn told_by_change(change: &v1::Change, told: &mut ToldList) {
             told.push(change.ino, What::ATTR);
         }
         Some(Op::SetAttr(op)) => told.push(op.ino, What::ATTR),
+        Some(Op::Commit(file)) => told.push(file.ino, What::ATTR.and(What::CONTENT)),
         None => {}
     }
 }
@@ -328,6 +330,7 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::SessionEnd(_)
         | Op::Reap(_)
         | Op::EraseStep(_)
+        | Op::RestoreInline(_)
         | Op::RemoveTreeStep(_)
         | Op::QuotaStep(_)
         | Op::Hold(_)
@@ -382,6 +385,7 @@ mod tests {
             Op::SessionEnd(Default::default()),
             Op::Reap(Default::default()),
             Op::EraseStep(Default::default()),
+            Op::RestoreInline(Default::default()),
             Op::RemoveTreeStep(Default::default()),
             Op::QuotaStep(Default::default()),
             Op::Hold(Default::default()),

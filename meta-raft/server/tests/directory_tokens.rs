@@ -360,7 +360,7 @@ async fn numbers_from_outside_open_nothing() {
 async fn a_batch_changes_what_is_inside_and_stops_at_what_is_outside() {
     use v1::change::Op as Change;
 
-    let place = place_at(meta_core::limits::CORE_LEVEL_FAST_PATHS).await;
+    let place = place_at(meta_core::limits::CORE_LEVEL_SMALL_DATA).await;
     let (outside, hidden) = place.outside;
     let deferring = |hello: &mut v1::Hello| {
         heeding(hello);
@@ -421,6 +421,15 @@ async fn a_batch_changes_what_is_inside_and_stops_at_what_is_outside() {
         chmod(hidden),
     ];
     assert_eq!(send(nested).await, (FsError::None, 2));
+    let grow = |ino| {
+        Change::Commit(v1::FileCommit {
+            ino,
+            size_min: 1,
+            ..Default::default()
+        })
+    };
+    let commits = vec![grow(place.inside.1), grow(hidden)];
+    assert_eq!(send(commits).await, (FsError::None, 1));
     for escape in [
         vec![make(outside, first + 2, false)],
         vec![make(ROOT, outside, false), chmod(outside)],

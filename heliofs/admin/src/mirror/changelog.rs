@@ -55,6 +55,7 @@ pub fn user(command: &v1::Command) -> Option<u32> {
 fn user_of_change(change: &v1::Change) -> Option<u32> {
     match &change.op {
         Some(Change::SetAttr(op)) if op.keep_ctime => None,
+        Some(Change::Commit(file)) => file.uid,
         _ => change.caller.as_ref().map(|caller| caller.uid),
     }
 }
@@ -218,6 +219,10 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
                             Change::Unlink(op) => Op::Unlink(op),
                             Change::Rename(op) => Op::Rename(op),
                             Change::SetAttr(op) => Op::SetAttr(op),
+                            Change::Commit(file) => Op::Commit(v1::Commit {
+                                segments: Vec::new(),
+                                files: vec![file],
+                            }),
                         });
                         fields["user"] = json!(user);
                         json!({ name: fields })
@@ -234,6 +239,7 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
             ("yield", json!({ "inodes": inodes }))
         }
         Op::Reap(op) => ("reap", json!({ "inode": op.ino })),
+        Op::RestoreInline(op) => ("restore-inline", json!({ "extents": op.extents.len() })),
         Op::EraseStep(op) => ("erase-step", json!({ "inode": op.ino })),
         Op::RemoveTree(op) => (
             "remove-tree",

@@ -24,6 +24,7 @@ use heliofs_proto::v1::request::Body;
 use tokio::sync::{oneshot, watch};
 
 pub(super) use self::demands::Demands;
+use super::allowance::Allowance;
 use super::holds::{COVERED, Hold, Holds};
 use super::locks::HeldLocks;
 use super::opens::{Need, Opens, Ticket};
@@ -151,6 +152,7 @@ pub(super) struct State {
     window: Window,
     pub(super) opens: Opens,
     pub(super) holds: Holds,
+    pub(super) allowance: Allowance,
     pub(super) read_leases: ReadLeases,
     /// See `Watcher::accepts_unflushed`.
     pub(super) accepts_unflushed: bool,
@@ -196,6 +198,7 @@ impl State {
             window: Window::new(IN_FLIGHT_MAX),
             opens: Opens::default(),
             holds: Holds::default(),
+            allowance: Allowance::new(),
             read_leases: ReadLeases::default(),
             accepts_unflushed: false,
             is_reopening: false,
@@ -579,6 +582,7 @@ impl State {
             stores_when_asked: true,
             confirms_names: options.watcher.is_some(),
             heeds_flags: true,
+            reads_encrypted_inline: true,
             proxies: options.proxies.as_ref().map(|now| now.borrow().clone()),
             heeds_directory: true,
             directory: match self.welcome.session {
@@ -601,6 +605,7 @@ impl State {
         hello_opens: &[u64],
         now: BootInstant,
     ) -> Vec<Recalled> {
+        self.allowance.attached(welcome.inline_limit);
         self.welcome = Arc::new(welcome);
         self.phase = Phase::Attached(line);
         self.refused = None;
@@ -751,6 +756,13 @@ impl State {
 fn changed_files(command: &v1::Command) -> Vec<u64> {
     match &command.op {
         Some(Op::Commit(op)) => op.files.iter().map(|file| file.ino).collect(),
+        Some(Op::Batch(batch)) => {
+            let file = |change: &v1::Change| match &change.op {
+                Some(v1::change::Op::Commit(file)) => Some(file.ino),
+                _ => None,
+            };
+            batch.changes.iter().filter_map(file).collect()
+        }
         Some(Op::SetAttr(op)) if op.size.is_some() => vec![op.ino],
         Some(Op::Fallocate(op)) => vec![op.ino],
         Some(Op::CopyRange(op)) => vec![op.target],

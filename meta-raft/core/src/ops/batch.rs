@@ -2,17 +2,25 @@
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, SessionId, UnixNanos};
+use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use heliofs_proto::v1::{self, FileKind, change::Op};
 
 use super::set_attr::{sets_attributes, sets_content};
-use super::{charge, create, hold, link, rename, set_attr, unlink};
+use super::{charge, commit, create, hold, link, rename, set_attr, unlink};
 use crate::keys;
 use crate::limits::{
     CHANGE_AGE_MAX, CHANGES_PER_BATCH_MAX, CORE_LEVEL_BATCHES, CORE_LEVEL_FAST_PATHS,
+    CORE_LEVEL_SMALL_DATA,
 };
 use crate::records::{InodeRecord, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
+
+/// About how many records a change sets at most, apart from its extents.
+const RECORDS_PER_CHANGE: usize = 10;
+
+/// An inline extent sets its own record and one in the index.
+const RECORDS_PER_EXTENT: usize = 2;
 
 /// How far a batch came.
 pub(crate) enum Ran {
@@ -52,17 +60,22 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
     let mut checked = Vec::new();
     for (index, change) in op.changes.iter().take(count).enumerate() {
         txn.caller = change.caller.unwrap_or_default();
-        txn.time = match change.time {
-            0 => now,
-            time => UnixNanos(time).clamp(earliest, now),
-        };
-        earliest = txn.time;
+        if commit_of(change).is_some() {
+            // It brings the time of its write, which is unrelated to its place in the batch.
+            txn.time = now;
+        } else {
+            txn.time = match change.time {
+                0 => now,
+                time => UnixNanos(time).clamp(earliest, now),
+            };
+            earliest = txn.time;
+        }
         let done = judge(txn, change).and_then(|last| {
             // Also where the mount's clock is behind the one by which the inode was changed last.
             txn.time = txn.time.max(last.min(now));
             match on_terms {
-                true => make_on_terms(txn, change, &mut checked),
-                false => make(txn, change),
+                true => make_on_terms(txn, op, index, &mut checked),
+                false => make(txn, op, index),
             }
         });
         let done = match done {
@@ -87,6 +100,14 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
     }
     reply.applied = count.min(changes) as u32;
     txn.time = now;
+    // Clients cache attributes by position, so these include the later changes of the batch.
+    for file in op.changes.iter().take(count).filter_map(commit_of) {
+        let ino = Ino(file.ino);
+        reply.files.push(v1::CommittedFile {
+            attr: Some(txn.inode(ino)?.attr(ino)),
+            ..v1::CommittedFile::default()
+        });
+    }
     if on_terms {
         reply.terms = hold::volume_terms(txn)?;
         reply.forget.sort_unstable();
@@ -99,15 +120,17 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
 /// `checked` lists the directories that are known not to be discarded.
 fn make_on_terms<V: View>(
     txn: &mut Txn<V>,
-    change: &v1::Change,
+    batch: &v1::Batch,
+    index: usize,
     checked: &mut Vec<u64>,
 ) -> OpResult {
+    let change = &batch.changes[index];
     let parents = match &change.op {
         Some(Op::Create(op)) => [op.parent, 0],
         Some(Op::Link(op)) => [op.parent, 0],
         Some(Op::Unlink(op)) => [op.parent, 0],
         Some(Op::Rename(op)) => [op.parent, op.new_parent],
-        Some(Op::SetAttr(_)) | None => [0, 0],
+        Some(Op::SetAttr(_) | Op::Commit(_)) | None => [0, 0],
     };
     for parent in parents {
         if parent == 0 || checked.contains(&parent) {
@@ -120,16 +143,16 @@ fn make_on_terms<V: View>(
         }
         checked.push(parent);
     }
-    let done = make(txn, change)?;
+    let done = make(txn, batch, index)?;
     // Under the terms, a rename or chown moves no usage between quotas. If it does now, the quota
     // was set after the change was acknowledged.
-    let is_limited = matches!(change.op, Some(Op::Create(_) | Op::Link(_)));
+    let is_limited = matches!(change.op, Some(Op::Create(_) | Op::Link(_) | Op::Commit(_)));
     charge::book(txn, is_limited)?;
     Ok(done)
 }
 
-fn make<V: View>(txn: &mut Txn<V>, change: &v1::Change) -> OpResult {
-    match &change.op {
+fn make<V: View>(txn: &mut Txn<V>, batch: &v1::Batch, index: usize) -> OpResult {
+    match &batch.changes[index].op {
         // The reply to a batch could not tell the leader about the new orphan.
         Some(Op::Create(op))
             if op.unnamed && txn.core_level >= crate::limits::CORE_LEVEL_SAFE_CLOSE =>
@@ -146,8 +169,34 @@ fn make<V: View>(txn: &mut Txn<V>, change: &v1::Change) -> OpResult {
         Some(Op::Rename(op)) => rename::rename(txn, op),
         // Sizes are not changed ahead of the data.
         Some(Op::SetAttr(op)) if op.size.is_none() => set_attr::set_attr(txn, op),
-        Some(Op::SetAttr(_)) | None => Err(FsError::NotSupported.into()),
+        Some(Op::Commit(file)) if txn.core_level >= CORE_LEVEL_SMALL_DATA => {
+            let (before, rest) = batch.changes.split_at(index);
+            // An erasure kills only older extents, and all those of a batch have the same age.
+            let is_second = before
+                .iter()
+                .filter_map(commit_of)
+                .any(|it| it.ino == file.ino);
+            if is_second || extents_in(before) + file.extents.len() > COMMIT_EXTENTS_MAX {
+                return Err(FsError::Invalid.into());
+            }
+            // This includes changes that will be rejected, so that both runs of a batch agree.
+            let upcoming = RECORDS_PER_CHANGE * rest.len() + RECORDS_PER_EXTENT * extents_in(rest);
+            commit::in_batch(txn, file, upcoming)
+        }
+        Some(Op::SetAttr(_) | Op::Commit(_)) | None => Err(FsError::NotSupported.into()),
     }
+}
+
+fn commit_of(change: &v1::Change) -> Option<&v1::FileCommit> {
+    match &change.op {
+        Some(Op::Commit(file)) => Some(file),
+        _ => None,
+    }
+}
+
+fn extents_in(changes: &[v1::Change]) -> usize {
+    let files = changes.iter().filter_map(commit_of);
+    files.map(|file| file.extents.len()).sum()
 }
 
 /// A change that comes late must not hit what others have put there. Returns when an inode that it concerns was changed last.
@@ -187,7 +236,8 @@ fn judge<V: View>(txn: &Txn<V>, change: &v1::Change) -> OpResult<UnixNanos> {
             inos[0] = op.ino;
             covers = (op.ino, sets_content(op), sets_attributes(op));
         }
-        None => {}
+        // A commit has its own condition.
+        Some(Op::Commit(_)) | None => {}
     }
     let mut last = UnixNanos(i64::MIN);
     for ino in inos.into_iter().filter(|ino| *ino != 0) {

@@ -215,7 +215,8 @@ pub(crate) fn settle<V: View>(
         matches!(command.op, Some(Op::Link(_))) && reply.attr.is_some_and(|attr| attr.nlink == 1);
     let refuses = refuses || is_first_link && txn.session != SessionId::SYSTEM;
     book(txn, refuses)?;
-    if matches!(command.op, Some(Op::Create(_) | Op::Commit(_)))
+    let has_commits = matches!(command.op, Some(Op::Batch(_))) && !reply.files.is_empty();
+    if (matches!(command.op, Some(Op::Create(_) | Op::Commit(_))) || has_commits)
         && txn.counters()?.quotas != QuotaCounters::default()
     {
         tell_room(txn, &mut reply)?;

@@ -14,7 +14,7 @@ use heliofs_proto::v1;
 use super::reserve::{self, Resource};
 use super::segments::Balance;
 use super::{extents, privileges, upload};
-use crate::limits::{CORE_LEVEL_CONDITIONS, CORE_LEVEL_MOUNTS};
+use crate::limits::{CORE_LEVEL_CONDITIONS, CORE_LEVEL_MOUNTS, CORE_LEVEL_SMALL_DATA};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -62,7 +62,7 @@ pub(super) fn place<V: View>(
     for file in into {
         let committed = match check(txn, file, &named) {
             Ok((inode, extents)) => {
-                if extents.iter().any(|(at, it)| inline::charge(*at, it) > 0) {
+                if is_charged(&extents) {
                     appended.push(Ino(file.ino));
                 }
                 v1::CommittedFile {
@@ -94,6 +94,35 @@ pub(super) fn place<V: View>(
         files,
         ..v1::Reply::default()
     })
+}
+
+/// Commits the inline extents of one file as a change of a batch, which may set `upcoming` more
+/// records. The batch must not have written to the file before.
+///
+/// Rejected with the file's verdict, as in [`commit`], and with `INVALID` for an extent that is not
+/// inline.
+pub(super) fn in_batch<V: View>(
+    txn: &mut Txn<V>,
+    file: &v1::FileCommit,
+    upcoming: usize,
+) -> OpResult {
+    if !file.extents.iter().all(v1::Extent::is_inline) {
+        return Err(FsError::Invalid.into());
+    }
+    let (inode, extents) = check(txn, file, &Named(BTreeSet::new()))?;
+    let is_charged = is_charged(&extents);
+    let mut balance = Balance::growing();
+    balance.upcoming = upcoming;
+    commit_file(txn, file, inode, extents, &mut balance)?;
+    balance.settle(txn)?;
+    if is_charged {
+        inline::limit_batch(txn)?;
+    }
+    Ok(v1::Reply::default())
+}
+
+fn is_charged(extents: &[(u64, ExtentRecord)]) -> bool {
+    extents.iter().any(|(at, it)| inline::charge(*at, it) > 0)
 }
 
 /// What a commit may do to a segment that its extents name.
@@ -198,6 +227,10 @@ fn check<V: View>(
                 return Err(FsError::Invalid.into());
             }
             ExtentData::Inline(extent.inline_bytes.clone())
+        } else if extent.is_encrypted_inline() && txn.core_level >= CORE_LEVEL_SMALL_DATA {
+            let (block, start) = (&extent.inline_bytes, extent.frame_offset);
+            let record = ExtentRecord::encrypted(block, start, extent.length, txn.position.seq);
+            record.ok_or(FsError::Invalid)?.data
         } else {
             // Also bounds the length of any extent, which reads rely on.
             let frame_end = u64::from(extent.frame_offset).checked_add(extent.length);

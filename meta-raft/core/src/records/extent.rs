@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::inline::{ENCRYPTED_SEGMENT, ENCRYPTION_OVERHEAD};
+use heliofs_proto::limits::INLINE_BYTES_MAX;
 use heliofs_proto::v1;
 
 use super::Record;
@@ -22,7 +24,8 @@ pub struct ExtentRecord {
 /// Where the bytes of an extent are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExtentData {
-    /// In the record itself.
+    /// In the record itself. These are the file's bytes if there are exactly `length` of them.
+    /// More than that are the encrypted form: see [`ExtentRecord::encrypted_block`].
     Inline(Bytes),
     /// In a frame of a segment.
     Segment {
@@ -35,12 +38,58 @@ pub enum ExtentData {
     },
 }
 
+/// The encrypted form is the extent's offset in the block's plaintext, followed by the block.
+fn encrypted_data(block: &[u8], start: u16) -> ExtentData {
+    ExtentData::Inline([&start.to_be_bytes()[..], block].concat().into())
+}
+
+/// Whether the block has a valid size, and its plaintext contains the range.
+fn is_in_block(block: &[u8], start: u32, length: u64) -> bool {
+    let plaintext = block.len().saturating_sub(ENCRYPTION_OVERHEAD);
+    length > 0
+        && plaintext <= INLINE_BYTES_MAX
+        && length.saturating_add(start.into()) <= plaintext as u64
+}
+
 impl ExtentRecord {
+    /// An inline extent of `length` bytes from `start` in the plaintext of an encrypted block.
+    /// Returns `None` if the block is too large or does not contain that range.
+    pub fn encrypted(block: &[u8], start: u32, length: u64, seq: u64) -> Option<Self> {
+        is_in_block(block, start, length).then(|| Self {
+            length,
+            seq,
+            data: encrypted_data(block, start as u16),
+        })
+    }
+
+    /// The block of an encrypted inline extent, and where the extent starts in its plaintext.
+    pub fn encrypted_block(&self) -> Option<(Bytes, u32)> {
+        match &self.data {
+            ExtentData::Inline(bytes) if bytes.len() as u64 > self.length => {
+                let start = u16::from_be_bytes(*bytes.first_chunk()?);
+                Some((bytes.slice(size_of::<u16>()..), start.into()))
+            }
+            _ => None,
+        }
+    }
+
+    /// How many bytes of data the record holds, which for a part of a block exceeds its length.
+    pub(crate) fn inline_len(&self) -> u64 {
+        match &self.data {
+            ExtentData::Inline(bytes) => bytes.len() as u64,
+            ExtentData::Segment { .. } => 0,
+        }
+    }
+
     /// The part of it that starts `skip` bytes in and is `length` bytes long; both lie inside it.
     #[must_use]
     pub fn part(&self, skip: u64, length: u64) -> Self {
         debug_assert!(length > 0 && skip + length <= self.length);
         let data = match &self.data {
+            // Only the whole block can be authenticated.
+            ExtentData::Inline(_) if let Some((block, start)) = self.encrypted_block() => {
+                encrypted_data(&block, start as u16 + skip as u16)
+            }
             ExtentData::Inline(bytes) => {
                 ExtentData::Inline(bytes.slice(skip as usize..(skip + length) as usize))
             }
@@ -64,6 +113,9 @@ impl ExtentRecord {
     /// As clients see it.
     pub fn extent(&self, offset: u64) -> v1::Extent {
         let (segment, frame, frame_offset, inline_bytes) = match &self.data {
+            ExtentData::Inline(_) if let Some((block, start)) = self.encrypted_block() => {
+                (ENCRYPTED_SEGMENT, 0, start, block)
+            }
             ExtentData::Inline(bytes) => (0, 0, 0, bytes.clone()),
             ExtentData::Segment {
                 segment,
@@ -88,6 +140,7 @@ impl Record for ExtentRecord {
         let mut w = Writer::record(1);
         w.varint(self.length).varint(self.seq);
         match &self.data {
+            ExtentData::Inline(bytes) if self.encrypted_block().is_some() => w.u8(2).rest(bytes),
             ExtentData::Inline(bytes) => w.u8(0).rest(bytes),
             ExtentData::Segment {
                 segment,
@@ -116,6 +169,17 @@ impl Record for ExtentRecord {
                 };
                 r.end()?;
                 data
+            }
+            2 => {
+                let data = ExtentData::Inline(r.rest());
+                let extent = Self { length, seq, data };
+                return match extent.encrypted_block() {
+                    Some((block, start)) if is_in_block(&block, start, length) => Ok(extent),
+                    _ => Err(Corruption::Record {
+                        key: key.to_vec(),
+                        why: "the encrypted block does not contain the extent",
+                    }),
+                };
             }
             _ => return Err(r.corrupt("unknown extent form")),
         };

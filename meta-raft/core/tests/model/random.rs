@@ -14,7 +14,7 @@ use proptest::test_runner::TestRunner;
 
 use crate::check::{check, inode};
 use crate::reference::{Node, ROOT, Reference};
-use crate::script::{Step, Writer, quota_steps, steps};
+use crate::script::{Step, Writer, quota_steps, small_data_steps, steps};
 use crate::world::{Byte, Records, VOLUME, World, write_changes};
 
 /// Applies a command to both and compares what they say.
@@ -38,6 +38,15 @@ fn compare(world: &mut World, reference: &mut Reference, command: Command) -> Ap
         assert!(capacity != 0 && before.used_bytes + asked > capacity);
         reference.remember(&command, &applied.reply);
         return applied;
+    }
+    if let Some(Op::Batch(batch)) = &command.op
+        && applied.reply.refused() == FsError::NoSpace
+        && !reference.remembers(&command)
+        && let Some(v1::change::Op::Commit(file)) =
+            &batch.changes[applied.reply.applied as usize].op
+    {
+        let asked: u64 = file.extents.iter().map(|extent| extent.length).sum();
+        assert!(capacity != 0 && after.used_bytes + asked > capacity);
     }
     if !reference.remembers(&command) && refused_by_quotas(&command, error, &quotas) {
         reference.remember(&command, &applied.reply);
@@ -430,6 +439,13 @@ fn reached(scripts: fn() -> BoxedStrategy<Vec<Step>>) -> BTreeMap<String, usize>
             let files = applied.reply.files.iter();
             what.extend(files.map(|file| format!("file {}", file.error().as_str_name())));
             if matches!(command.op, Some(Op::Batch(_))) && applied.reply.error() == FsError::None {
+                what.extend(
+                    applied
+                        .reply
+                        .files
+                        .iter()
+                        .map(|_| "batch commit".to_owned()),
+                );
                 what.push(match applied.reply.refused() {
                     FsError::None => "batch whole".to_owned(),
                     FsError::Stale => "batch stale".to_owned(),
@@ -490,6 +506,15 @@ fn scripts_reach_what_they_are_meant_to_reach() {
 }
 
 #[test]
+fn scripts_about_small_data_reach_what_they_are_meant_to_reach() {
+    let reached = reached(|| small_data_steps(24).boxed());
+    for (what, at_least) in [("batch commit", 100), ("batch commit while erasing", 5)] {
+        let times = reached.get(what).copied().unwrap_or(0);
+        assert!(times >= at_least, "{what}: {times} times of {reached:#?}");
+    }
+}
+
+#[test]
 fn scripts_about_quotas_reach_what_they_are_meant_to_reach() {
     let reached = reached(|| quota_steps(200).boxed());
     for (what, at_least) in [
@@ -533,6 +558,13 @@ proptest! {
         prop_assert!(reference.nodes.contains_key(&ROOT));
     }
 
+    #[test]
+    fn batches_with_data_do_what_the_reference_does(steps in small_data_steps(32)) {
+        let (mut world, mut reference, _) = run(&steps);
+        check_everything(&world, &reference);
+        quiesce(&mut world, &mut reference);
+        check_everything(&world, &reference);
+    }
 }
 
 proptest! {

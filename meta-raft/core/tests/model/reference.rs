@@ -226,6 +226,7 @@ impl Reference {
             Op::EpochBegin(_) => Ok(()),
             Op::Put(_) => unreachable!("it is made of others, and has tests of its own"),
             Op::Reserve(_) => unreachable!("`ops/reservations.rs` has the reference for it"),
+            Op::RestoreInline(_) => unreachable!("it changes no content, and has its own tests"),
             Op::Retain(_) => unreachable!("it changes no file, and has its own tests"),
         }
     }
@@ -250,6 +251,7 @@ impl Reference {
         let now = self.time;
         let mut earliest = now - 600_000_000_000;
         let mut orphans = Vec::new();
+        let mut written = BTreeSet::new();
         let mut done = (op.changes.len(), FsError::None);
         for (index, change) in op.changes.iter().enumerate() {
             let before = self.clone();
@@ -257,7 +259,10 @@ impl Reference {
                 0 => now,
                 time => time.clamp(earliest, now),
             };
-            earliest = self.time;
+            match change.op {
+                Some(Change::Commit(_)) => self.time = now,
+                _ => earliest = self.time,
+            }
             let checked = self.as_answered(change);
             self.time = self.time.max(checked.unwrap_or(self.time).min(now));
             let named = |ino| Reply {
@@ -292,6 +297,18 @@ impl Reference {
                         .map(|()| orphans.extend(ino.ok().flatten()))
                 }
                 Change::SetAttr(op) => self.set_attr(op),
+                Change::Commit(file) if !written.insert(file.ino) => Err(FsError::Invalid),
+                Change::Commit(file) => {
+                    // The caller checks that the capacity explains this.
+                    let is_full =
+                        (reply.applied as usize, reply.refused()) == (index, FsError::NoSpace);
+                    let fits = if is_full {
+                        Err(FsError::NoSpace)
+                    } else {
+                        Ok(())
+                    };
+                    self.commit_in_batch(file, session).and(fits)
+                }
             };
             // Of quotas nothing is known here.
             let crossing = reply.refused() == FsError::CrossDevice
@@ -329,6 +346,7 @@ impl Reference {
             Change::Create(op) => concerned.push(op.parent),
             Change::Link(op) => concerned.extend([op.parent, op.ino]),
             Change::SetAttr(op) => concerned.push(op.ino),
+            Change::Commit(_) => {}
             Change::Unlink(op) => {
                 concerned.push(op.parent);
                 concerned.extend(named(op.parent, &op.name));

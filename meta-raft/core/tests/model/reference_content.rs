@@ -118,8 +118,8 @@ impl Reference {
                     }
                     Ok(()) if file.base_seq.is_some() => FsError::Changed,
                     Ok(()) => {
-                        let ids = file.extents.iter().map(|extent| extent.segment);
-                        match ids.filter(|id| *id != 0).any(|id| fenced(&id)) {
+                        let mut stored = file.extents.iter().filter(|extent| !extent.is_inline());
+                        match stored.any(|extent| fenced(&extent.segment)) {
                             true => FsError::SegmentFenced,
                             false => FsError::None,
                         }
@@ -145,6 +145,21 @@ impl Reference {
         Ok(())
     }
 
+    pub(crate) fn commit_in_batch(
+        &mut self,
+        file: &v1::FileCommit,
+        session: u64,
+    ) -> Result<(), FsError> {
+        if !file.extents.iter().all(v1::Extent::is_inline) {
+            return Err(FsError::Invalid);
+        }
+        self.node(file.ino)?;
+        let (segments, files) = (Vec::new(), vec![file.clone()]);
+        let verdict = self.commit(&v1::Commit { segments, files }, session);
+        self.files.clear();
+        verdict
+    }
+
     fn commit_file(&mut self, file: &v1::FileCommit) {
         let now = self.time;
         let node = self.nodes.get_mut(&file.ino).expect("a checked file");
@@ -154,10 +169,7 @@ impl Reference {
             for extent in &file.extents {
                 grow(content, extent.offset + extent.length);
                 for at in 0..extent.length {
-                    content[(extent.offset + at) as usize] = match extent.segment {
-                        0 => Byte::Inline(extent.inline_bytes[at as usize]),
-                        segment => Byte::At(segment, extent.frame, extent.frame_offset + at as u32),
-                    };
+                    content[(extent.offset + at) as usize] = Byte::of(extent, at);
                 }
             }
             grow(content, file.size_min);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use heliofs_proto::inline::{ENCRYPTED_SEGMENT, ENCRYPTION_OVERHEAD};
 use heliofs_proto::limits::SEGMENTS_PER_BLOCK;
 use heliofs_proto::v1::{
     self, Caller, Command, FileKind, QuotaKind, change::Op as Change, command::Op,
@@ -124,6 +125,38 @@ fn batch() -> impl Strategy<Value = Step> {
         1 => (pick(), any::<i32>()).prop_map(|(a, b)| Step::Mtime(a, b)),
     ];
     prop::collection::vec((change, any::<i16>()), 1..8).prop_map(Step::Batch)
+}
+
+/// Like [`steps`], with a batch that carries data after every few of them.
+pub(crate) fn small_data_steps(rounds: usize) -> impl Strategy<Value = Vec<Step>> {
+    let (pick, name) = (any::<Pick>, || 0u8..6);
+    // The last source is a segment, which a batch must reject.
+    let piece = (0u16..3, 1u16..900, 0u8..61).prop_map(|(gap, length, source)| Piece {
+        gap,
+        length,
+        source,
+    });
+    let file = (
+        pick(),
+        0u16..900,
+        prop::collection::vec(piece, 0..4),
+        0u16..2000,
+    );
+    let change = prop_oneof![
+        6 => (file, any::<u8>()).prop_map(|(a, b)| Step::Write(vec![a], b)),
+        3 => (pick(), name()).prop_map(|(a, b)| Step::Create(a, b, 0, true)),
+        1 => (pick(), pick(), name()).prop_map(|(a, b, c)| Step::Link(a, b, c)),
+        1 => (pick(), name()).prop_map(|(a, b)| Step::Unlink(a, b, false)),
+        2 => (pick(), name(), pick(), name()).prop_map(|(a, b, c, d)| Step::Rename(a, b, c, d, 4)),
+        1 => (pick(), any::<u16>(), any::<u8>()).prop_map(|(a, b, c)| Step::Mode(a, b, c)),
+        1 => (pick(), any::<i32>()).prop_map(|(a, b)| Step::Mtime(a, b)),
+    ];
+    let changes = prop::collection::vec((change, any::<i16>()), 1..6);
+    let round = (steps(6), changes).prop_map(|(mut steps, changes)| {
+        steps.extend([Step::Reserve(16), Step::Batch(changes)]);
+        steps
+    });
+    prop::collection::vec(round, 1..rounds).prop_map(|rounds| rounds.concat())
 }
 
 /// Scripts that are about quotas: few names, many directories, much moving about, and walks that are left half done.
@@ -538,7 +571,12 @@ impl Writer {
         let ranges = reference.sessions.get(&self.session)?.inos.iter();
         let mut numbers = ranges.flat_map(|range| range.clone().step_by(2));
         let mut changes = Vec::new();
+        let mut created = None;
         for (step, at) in steps {
+            // Each write uses up an id.
+            if self.segments.is_empty() {
+                return None;
+            }
             let mark = (self.sequence, self.sent.len());
             let command = self.command(reference, step, 0)?;
             // It was never sent by itself.
@@ -551,7 +589,13 @@ impl Writer {
                         0 => 2,
                         _ => numbers.next()?,
                     };
+                    created = Some(op.ino);
                     Change::Create(op)
+                }
+                Op::Commit(mut op) => {
+                    let mut file = op.files.remove(0);
+                    file.ino = created.take().unwrap_or(file.ino);
+                    Change::Commit(file)
                 }
                 Op::Link(op) => Change::Link(op),
                 Op::Unlink(op) => Change::Unlink(op),
@@ -680,7 +724,16 @@ impl Writer {
                     ..v1::Extent::default()
                 };
                 match piece.source {
-                    0..60 => {
+                    0..30 => {
+                        self.stamp = self.stamp.wrapping_add(1);
+                        let start = piece.source % 3;
+                        let plaintext = usize::from(start) + usize::from(piece.length);
+                        extent.segment = ENCRYPTED_SEGMENT;
+                        extent.frame_offset = start.into();
+                        extent.inline_bytes =
+                            vec![self.stamp; plaintext + ENCRYPTION_OVERHEAD].into();
+                    }
+                    30..60 => {
                         self.stamp = self.stamp.wrapping_add(1);
                         extent.inline_bytes = Bytes::from(vec![self.stamp; piece.length.into()]);
                     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, UnixNanos, VolumeId};
+use heliofs_proto::inline::ENCRYPTED_SEGMENT;
 use heliofs_proto::v1::{self, Command, command::Op};
 use meta_core::keys::Tag;
 use meta_core::{Applied, Change, Stamp, Sums, apply, query};
@@ -18,7 +19,20 @@ pub(crate) type Records = BTreeMap<Bytes, Bytes>;
 pub(crate) enum Byte {
     Hole,
     Inline(u8),
+    /// The first byte and the size of the block, and the offset in its plaintext.
+    Encrypted(u8, u16, u32),
     At(u64, u32, u32),
+}
+
+impl Byte {
+    pub(crate) fn of(extent: &v1::Extent, at: u64) -> Self {
+        let (bytes, offset) = (&extent.inline_bytes, extent.frame_offset + at as u32);
+        match extent.segment {
+            0 => Self::Inline(bytes[at as usize]),
+            ENCRYPTED_SEGMENT => Self::Encrypted(bytes[0], bytes.len() as u16, offset),
+            segment => Self::At(segment, extent.frame, offset),
+        }
+    }
 }
 
 #[derive(Clone, Default)]
@@ -129,11 +143,7 @@ impl World {
             .expect("a regular file");
             for extent in &page.extents {
                 for at in 0..extent.length {
-                    let byte = match extent.segment {
-                        0 => Byte::Inline(extent.inline_bytes[at as usize]),
-                        segment => Byte::At(segment, extent.frame, extent.frame_offset + at as u32),
-                    };
-                    content[(extent.offset + at) as usize] = byte;
+                    content[(extent.offset + at) as usize] = Byte::of(extent, at);
                 }
             }
             if page.complete_to == u64::MAX {

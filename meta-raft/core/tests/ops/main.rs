@@ -14,6 +14,7 @@ mod quota;
 mod random;
 mod remove_tree;
 mod reservations;
+mod small_data;
 mod terms;
 mod tmpfile;
 mod uploads;

@@ -230,6 +230,7 @@ pub(crate) fn named(command: &v1::Command) -> Vec<u64> {
         Some(Change::Unlink(op)) => vec![op.parent, change.ino],
         Some(Change::Rename(op)) => vec![op.parent, op.new_parent, change.ino],
         Some(Change::SetAttr(op)) => vec![op.ino],
+        Some(Change::Commit(file)) => vec![file.ino],
         None => Vec::new(),
     };
     match &command.op {

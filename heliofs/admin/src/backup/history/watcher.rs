@@ -111,7 +111,7 @@ impl Watcher {
                 change::Op::Unlink(it) => (is_watched(it.parent, &it.name), false),
                 change::Op::Create(it) => (is_watched(it.parent, &it.name), false),
                 change::Op::Link(it) => (is_watched(it.parent, &it.name), false),
-                change::Op::SetAttr(_) => (false, false),
+                change::Op::SetAttr(_) | change::Op::Commit(_) => (false, false),
             };
             is_cause.then_some((change.caller, is_rename))
         };
@@ -177,7 +177,7 @@ impl Observer for Watcher {
                 Some(change::Op::Create(it)) => -count(it.parent),
                 Some(change::Op::Link(it)) => -count(it.parent),
                 Some(change::Op::Rename(it)) => count(it.parent) - count(it.new_parent),
-                Some(change::Op::SetAttr(_)) | None => continue,
+                Some(change::Op::SetAttr(_) | change::Op::Commit(_)) | None => continue,
             };
             record(change.caller, removed);
         }

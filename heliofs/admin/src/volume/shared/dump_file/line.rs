@@ -11,6 +11,7 @@
 //! | `entry` | `parent`, `name`, `ino`, `kind`, `cookie` |
 //! | `extent` | `ino`, `offset`, `length`, `seq`, `segment`, `frame`, unless 0 `frame_offset` |
 //! | `inline` | `ino`, `offset`, `seq`, `hex`: the bytes |
+//! | `encrypted_inline` | `ino`, `offset`, `length`, `seq`, `start` in the plaintext, `hex`: the block |
 //! | `symlink`, `xattr` | `ino`, `target`; `ino`, `name`, `value` |
 //! | `segment` | `id`, `length`, `crc32`, `data_bytes`, `live_bytes` |
 //! | `segment_block` | `first` id of 256, `used`: a bit for each, in hex |
@@ -116,6 +117,15 @@ pub(crate) enum Line {
         ino: u64,
         offset: u64,
         seq: u64,
+        hex: String,
+    },
+    /// An extent whose bytes are in this encrypted block.
+    EncryptedInline {
+        ino: u64,
+        offset: u64,
+        length: u64,
+        seq: u64,
+        start: u32,
         hex: String,
     },
     Symlink {
@@ -281,14 +291,26 @@ impl Line {
             Tag::Extent => {
                 let extent = ExtentRecord::decode(key, value)?;
                 let (ino, offset, seq) = (number(0)?, number(1)?, extent.seq);
-                match extent.data {
+                match &extent.data {
+                    ExtentData::Inline(_)
+                        if let Some((block, start)) = extent.encrypted_block() =>
+                    {
+                        Self::EncryptedInline {
+                            ino,
+                            offset,
+                            length: extent.length,
+                            seq,
+                            start,
+                            hex: hex(&block),
+                        }
+                    }
                     ExtentData::Inline(bytes) => Self::Inline {
                         ino,
                         offset,
                         seq,
-                        hex: hex(&bytes),
+                        hex: hex(bytes),
                     },
-                    ExtentData::Segment {
+                    &ExtentData::Segment {
                         segment,
                         frame,
                         frame_offset,
@@ -503,6 +525,18 @@ impl Line {
                 };
                 one(keys::extent(volume, Ino(ino), offset), extent.encode())
             }
+            Self::EncryptedInline {
+                ino,
+                offset,
+                length,
+                seq,
+                start,
+                hex,
+            } => {
+                let extent = ExtentRecord::encrypted(&unhex(&hex)?, start, length, seq)
+                    .ok_or("an encrypted block does not contain its extent")?;
+                one(keys::extent(volume, Ino(ino), offset), extent.encode())
+            }
             Self::Symlink { ino, target } => one(keys::symlink(volume, Ino(ino)), target.0),
             Self::Xattr { ino, name, value } => {
                 one(keys::xattr(volume, Ino(ino), &name.0), value.0)
@@ -630,6 +664,19 @@ mod tests {
             assert_eq!(again, Some(line));
             assert_eq!(Tag::of(&records[1].key), Some(Tag::Cookie));
         }
+    }
+
+    #[test]
+    fn a_part_of_an_encrypted_block_survives() {
+        let volume = VolumeId(3);
+        let key = keys::extent(volume, Ino(5), 70);
+        let value = ExtentRecord::encrypted(&[7; 100], 20, 30, 9)
+            .unwrap()
+            .encode();
+        let text = serde_json::to_string(&Line::of(&key, &value).unwrap()).unwrap();
+        let load = |text: &str| serde_json::from_str::<Line>(text).unwrap().records(volume);
+        assert_eq!(load(&text).unwrap(), [StoredRecord { key, value }]);
+        assert!(load(&text.replace(r#""start":20"#, r#""start":30"#)).is_err());
     }
 
     #[test]
