@@ -13,6 +13,12 @@ pub const ENCRYPTION_OVERHEAD: usize = 1 + 24 + 16;
 /// wait behind it in the log.
 pub const COMMAND_BYTES_MAX: usize = 256 << 10;
 
+/// The size in bytes of the largest flush that a client commits inline by default.
+pub const FLUSH_BYTES_DEFAULT: u64 = 128 << 10;
+
+/// The most files in one `ListInline` or `ReadInline`, and in one page of a listing.
+pub const FILES_PER_QUERY: usize = 1024;
+
 /// What an encrypted block of this many bytes counts towards the limits on inline data. It counts
 /// at any offset, because all encrypted data moves to the bucket.
 pub const fn encrypted_charge(block_bytes: u64) -> u64 {

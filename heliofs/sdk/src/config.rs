@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use blockstore::{AgeKey, KeyOpener, Passphrase, RsaKey};
 use heliofs_cache::MemberName;
+use heliofs_proto::inline::{COMMAND_BYTES_MAX, FLUSH_BYTES_DEFAULT};
 use heliofs_proto::input::DURATION_MAX;
 use heliofs_vfs::AtimePolicy;
 use meta_client::Token;
@@ -86,6 +87,10 @@ pub struct Config {
     /// The size in bytes of the objects that this client writes, from 64 KiB to 64 MiB and at most
     /// `buffer_size`. The default is the volume's block size.
     pub segment_size: Option<u64>,
+    /// A flush of up to this many bytes commits through the metadata cluster if a caller waits for
+    /// it, and moves to the bucket later. At most 256 KiB; the default is 128 KiB. With 0, only
+    /// unencrypted files of up to 4 KiB are stored inline.
+    pub inline_max: u64,
     /// Whether written data enters the caches at all. The default is `true`.
     pub cache_writes: bool,
     /// Caches all data that is written. By default, sequential writes beyond the first 32 MiB of a
@@ -145,6 +150,7 @@ impl Default for Config {
             max_uploads: 64,
             max_downloads: 128,
             segment_size: None,
+            inline_max: FLUSH_BYTES_DEFAULT,
             cache_writes: true,
             cache_large_writes: false,
             io_timeout: Duration::from_secs(30),
@@ -208,6 +214,7 @@ impl Config {
                 return Err(invalid("segment_size", "it is larger than buffer_size"));
             }
         }
+        within("inline_max", self.inline_max, 0..=COMMAND_BYTES_MAX as u64)?;
         within("umask", self.umask, 0..=0o777)?;
         for (field, given) in [
             ("bucket", &self.bucket),
@@ -351,6 +358,7 @@ mod tests {
         check("segment_size", |it| {
             (it.segment_size, it.buffer_size) = (Some(16 << 20), 8 << 20)
         });
+        check("inline_max", |it| it.inline_max = 257 << 10);
         check("umask", |it| it.umask = 0o1000);
         check("bucket", |it| it.bucket.access_key = Some("half".into()));
         check("proxies", |it| {

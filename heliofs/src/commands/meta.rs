@@ -85,6 +85,10 @@ pub(crate) struct Options {
     /// volume over [default: 5s].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     lineage_interval: Option<Duration>,
+    /// The bytes per second of small writes that all clients together may commit through the Raft
+    /// log. They upload to the bucket beyond that. 0 disables it [default: 16M].
+    #[arg(long, env = "HELIOFS_INLINE_RATE", value_parser = units::parse_size, value_name = "SIZE")]
+    inline_rate: Option<u64>,
     /// Do not raise the feature version of volumes automatically. Nodes can then roll back to the
     /// previous release, and mirrors that run it can be added.
     #[arg(long, env = "HELIOFS_KEEP_CORE_LEVEL")]
@@ -118,6 +122,7 @@ struct Resolved {
     mirror: Option<mirror::Source>,
     verify_interval: Duration,
     lineage_interval: Duration,
+    inline_rate: Option<u64>,
 }
 
 impl Options {
@@ -187,6 +192,7 @@ impl Options {
         if lineage_interval.is_some_and(|it| it < Duration::from_secs(1)) {
             return Err(Failure::usage("--lineage-interval must be at least 1s"));
         }
+        let inline_rate = self.inline_rate.or(file.inline_rate);
         file.apply(&mut config)?;
         let raft = &mut config.raft;
         for (flag, setting) in [
@@ -209,6 +215,7 @@ impl Options {
             token,
             peers,
             metrics,
+            inline_rate,
         })
     }
 }
@@ -250,9 +257,13 @@ async fn serve(
         mirror,
         verify_interval,
         lineage_interval,
+        inline_rate,
     } = resolved;
     let (id, tls) = (config.node_id, config.tls.clone());
     let node = start(config, lineage_interval).await?;
+    if let Some(rate) = inline_rate {
+        node.shown().hub.set_inline_rate(rate);
+    }
     let address = node.local_addr();
     let cancel = CancellationToken::new();
     let sources = match mirror {
@@ -355,6 +366,7 @@ mod tests {
             session_timeout: Some(Duration::from_secs(7)),
             scrub_interval: None,
             lineage_interval: None,
+            inline_rate: None,
             keep_core_level: false,
             stamp_speed: None,
             pretend_core_level: None,
@@ -374,12 +386,13 @@ mod tests {
         std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o600)).unwrap();
         let file = directory.path().join("meta.toml");
         let text = format!(
-            "id = 3\ndata_dir = \"/x\"\ntoken_file = {token:?}\n[sessions]\ntimeout = \"20s\"\nlease = \"500ms\"\n\
+            "id = 3\ninline_rate = \"2M\"\ndata_dir = \"/x\"\ntoken_file = {token:?}\n[sessions]\ntimeout = \"20s\"\nlease = \"500ms\"\n\
              [cache]\nblock_cache = \"64M\"\n[mirror]\nof = \"helio://source\"\nvolumes = [\"photos\"]\nlog_cap = \"2G\"\n"
         );
         std::fs::write(&file, text).unwrap();
         let resolved = options(file).resolve().unwrap();
         assert!(resolved.mirror.is_some());
+        assert_eq!(resolved.inline_rate, Some(2 << 20));
         let config = resolved.config;
         assert_eq!(config.node_id.0, 3);
         assert_eq!(config.sessions.timeout, Duration::from_secs(7));

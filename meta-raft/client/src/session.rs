@@ -6,13 +6,14 @@
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
 //! - `transfer`: moves the session to another process; `recovery`: continues it after a crash
-//! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `read_leases`, `pulse` (pings): pure parts
+//! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `read_leases`, `allowance`, `pulse` (pings): pure parts
 //!
 //! **Order.** Frames are taken in the order of the wire by one task. Of one frame, invalidations come before responses. A
 //! response that follows an invalidation on the wire is completed after [`Watcher::invalidated`] returned. The other way
 //! round nothing is promised: a caller may wake up with a response after later invalidations were delivered, which is why
 //! it asks [`Session::cacheable`] under its cache's lock before it caches.
 
+mod allowance;
 mod calls;
 mod clock;
 mod confirmations;
@@ -289,6 +290,7 @@ impl Session {
             renewed.shared().home.lock().1 = standing;
         }
         renewed.act_as(self.mount());
+        renewed.set_inline_max(self.inline_max());
         Ok(renewed)
     }
 

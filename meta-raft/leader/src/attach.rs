@@ -146,6 +146,8 @@ impl Leader {
             flags: Some(caller.rights().flags),
             proof: caller.proof(id, session),
             directory: caller.rights().directory.map_or(0, |directory| directory.0),
+            // A stream that may write gets its allowance when the frame leaves.
+            inline_limit: Some(0),
         })
     }
 
@@ -260,6 +262,9 @@ impl Leader {
             peers: peers.next().await.unwrap_or_default(),
             ..self.welcome(&record, session, term, &*caller)?
         };
+        let stored = self.read("a volume's inline charge", |view| {
+            query::inline_charge(view, volume.id)
+        })?;
         let (mut outbox, frames) = outbox();
         let frames = frames.confined(confined.clone());
         if hello.confirms_names {
@@ -279,13 +284,22 @@ impl Leader {
         else {
             return Ok(ended());
         };
+        let read_only = hello.read_only || mirror.is_some() || rights.read_only;
+        let is_encrypted = record
+            .storage
+            .as_ref()
+            .is_some_and(|it| it.encryption.is_some());
+        let allowances = self.hub.allowances();
+        let account = (!read_only).then(|| allowances.open(stream, &volume, is_encrypted, stored));
+        let frames = frames.granting(account.clone());
         let stream = SessionStream {
             leader: Arc::clone(self),
             volume,
             session,
             stream,
             outbox,
-            read_only: hello.read_only || mirror.is_some() || rights.read_only,
+            account,
+            read_only,
             asks_again: hello.asks_again,
             rights: rights.clone(),
             confined,
@@ -352,6 +366,11 @@ impl Leader {
                 return Ok(None);
             }
             soft.set_follows_promotion(session, hello.follows_promotion);
+            if hello.reads_encrypted_inline {
+                volume.older_sessions.lock().remove(&session);
+            } else {
+                volume.older_sessions.lock().insert(session);
+            }
             if hello.session != 0 {
                 soft.follow_all(stream, now + lease);
             }

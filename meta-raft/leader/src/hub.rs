@@ -1,7 +1,7 @@
 //! All volumes' soft state on this node. It exists while the node leads: it is made when a term begins and dropped when the
 //! lead is lost; on other nodes there is nothing.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, watch};
 
 use crate::Records;
+use crate::allowance::Allowances;
 use crate::grace::Grace;
 use crate::interest::StreamId;
 use crate::observer::{AppliedItem, ApplyObserver};
@@ -67,6 +68,8 @@ pub struct VolumeSessions {
     pub beaten: AtomicU64,
     /// Sessions that this leader began, of a mirror.
     admitted: AtomicU64,
+    /// Sessions that cannot read encrypted inline data, or have not told this leader that they can.
+    pub(crate) older_sessions: Mutex<BTreeSet<u64>>,
 }
 
 impl VolumeSessions {
@@ -192,6 +195,7 @@ struct Shared {
     /// The term this node leads with its soft state in place.
     reign: watch::Sender<Option<u64>>,
     streams: AtomicU64,
+    allowances: Allowances,
     reap: Notify,
     work: Notify,
     volumes_changed: Notify,
@@ -213,6 +217,7 @@ impl Hub {
                 volumes: RwLock::default(),
                 reign: watch::Sender::new(None),
                 streams: AtomicU64::new(1),
+                allowances: Allowances::new(),
                 reap: Notify::new(),
                 work: Notify::new(),
                 volumes_changed: Notify::new(),
@@ -223,6 +228,10 @@ impl Hub {
     /// What it was made over.
     pub fn records(&self) -> &Arc<dyn Records> {
         &self.shared.records
+    }
+
+    pub(crate) fn allowances(&self) -> &Allowances {
+        &self.shared.allowances
     }
 
     /// What the apply task calls.
@@ -303,6 +312,7 @@ impl Hub {
             work_wanted: AtomicBool::new(false),
             beaten: AtomicU64::new(0),
             admitted: AtomicU64::new(1),
+            older_sessions: Mutex::new(known.into_iter().collect()),
         });
         let made = Arc::clone(self.shared.volumes.write().entry(id).or_insert(made));
         // From here on every command is seen. What was applied before is in the records, so that reads of up to this

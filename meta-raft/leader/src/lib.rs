@@ -5,11 +5,13 @@
 //! - [`Leader`]: all of it; `attach`: a session begins or comes back; `stream`: its requests; [`outbox`]: what leaves on it
 //! - [`hub`]: all volumes' soft state, while this node leads; [`soft`]: one volume's
 //! - [`locks`], [`opens`], [`recalls`], `read_leases`, [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
+//! - `allowance`: how much data each session may commit inline
 //! - [`gather`]: gets in what mounts hold back
 //! - [`reads`]: answers from a view, and what they tell; `summary`: the one read that takes long
 //! - [`confined`]: what a token shows that opens one directory
 //! - [`drivers`]: what a leader does without being asked
 
+mod allowance;
 mod attach;
 mod caller;
 pub mod chores;
@@ -39,6 +41,7 @@ pub mod status;
 mod stream;
 mod summary;
 
+pub use allowance::InlineUsage;
 pub use attach::Inbound;
 pub use caller::{Caller, Rights};
 pub use leader::Leader;

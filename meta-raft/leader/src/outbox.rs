@@ -21,6 +21,7 @@ use tonic::Status;
 
 pub(crate) use self::unconfirmed::Cached;
 use self::unconfirmed::Unconfirmed;
+use crate::allowance::Account;
 use crate::confined::Confined;
 
 /// How much longer than its lease a client may use a name: a kernel starts an entry's timeout only
@@ -133,6 +134,7 @@ pub struct Frames {
     over: bool,
     /// Of a client that is shown one directory.
     confined: Option<Confined>,
+    account: Option<Arc<Account>>,
 }
 
 /// An empty queue. Its bounds are kept by those who fill it: see [`Outbox::is_crowded`] and [`Outbox::room`].
@@ -146,6 +148,7 @@ pub fn outbox() -> (Outbox, Frames) {
         drained: Vec::new(),
         over: false,
         confined: None,
+        account: None,
     };
     let outbox = Outbox {
         sender,
@@ -339,6 +342,11 @@ impl Frames {
         Self { confined, ..self }
     }
 
+    /// Makes the frames carry this account's allowance of inline data.
+    pub(crate) fn granting(self, account: Option<Arc<Account>>) -> Self {
+        Self { account, ..self }
+    }
+
     /// The next frame from what waits; `None` when nothing waits.
     fn frame(&mut self) -> Option<v1::ServerFrame> {
         let mut frame = v1::ServerFrame::default();
@@ -435,6 +443,7 @@ fn maintained_weight(maintained: &v1::Maintained) -> usize {
             let extents = page.extents.iter().filter_map(|it| it.extent.as_ref());
             extents.map(|extent| 48 + extent.inline_bytes.len()).sum()
         }
+        Some(Answer::InlineFiles(page)) => page.files.len() * 40,
         Some(Answer::Sparse(sparse)) => sparse.segments.len() * 32,
         Some(Answer::Records(checked)) => checked.problems.iter().map(|it| it.len() + 8).sum(),
         Some(Answer::Quotas(page)) => page.quotas.len() * 48,
@@ -472,6 +481,9 @@ impl Stream for Frames {
         let shown = frame.map(|mut frame| {
             if let Some(confined) = &this.confined {
                 confined.show(&mut frame);
+            }
+            if let Some(account) = &this.account {
+                account.grant(&mut frame);
             }
             Ok(frame)
         });

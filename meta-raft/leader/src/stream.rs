@@ -22,6 +22,7 @@ use heliofs_proto::v1::{self, FsError, request::Body};
 use parking_lot::MutexGuard;
 
 use self::round::{Read, Round, Wishes};
+use crate::allowance::Account;
 use crate::chores::Chore;
 use crate::confined::Confined;
 use crate::hub::VolumeSessions;
@@ -47,6 +48,8 @@ pub(crate) struct SessionStream {
     pub session: u64,
     pub stream: StreamId,
     pub outbox: Outbox,
+    /// Its allowance of inline data, unless it is read-only.
+    pub account: Option<Arc<Account>>,
     pub read_only: bool,
     /// See `Hello::asks_again`.
     pub asks_again: bool,
@@ -160,6 +163,9 @@ impl SessionStream {
 
     /// A frame's parts: what needs no answer at once, requests to the backlog.
     fn take(self: &Arc<Self>, frame: v1::ClientFrame, backlog: &mut Backlog, work: &mut Work) {
+        if let Some(account) = &self.account {
+            account.received(&frame);
+        }
         {
             let Some(mut soft) = self.soft() else {
                 return;

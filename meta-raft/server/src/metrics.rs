@@ -40,6 +40,9 @@ pub struct Metrics {
     connected: IntGauge,
     opens: IntGauge,
     told: IntGauge,
+    inline_stored: IntGauge,
+    inline_granted: IntGauge,
+    inline_spent: IntCounter,
     log_bytes: IntGauge,
     applied: IntGauge,
     committed: IntGauge,
@@ -118,6 +121,18 @@ impl Metrics {
             told: gauge(
                 "heliofs_meta_interest_inodes",
                 "Inodes that clients may have cached and get invalidations for",
+            ),
+            inline_stored: gauge(
+                "heliofs_meta_inline_stored_bytes",
+                "Inline data that waits to be moved to a bucket; reported by the leader",
+            ),
+            inline_granted: gauge(
+                "heliofs_meta_inline_granted_bytes",
+                "Allowance for inline data that clients have not spent; reported by the leader",
+            ),
+            inline_spent: counter(
+                "heliofs_meta_inline_spent_bytes_total",
+                "Allowance for inline data that clients spent while this node was the leader",
             ),
             log_bytes: gauge(
                 "heliofs_meta_log_bytes",
@@ -273,6 +288,14 @@ impl Shown {
         set(&metrics.connected, connected as u64);
         set(&metrics.opens, opens as u64);
         set(&metrics.told, told as u64);
+        let inline = self.hub.inline_usage();
+        set(
+            &metrics.inline_stored,
+            if leads { inline.stored } else { 0 },
+        );
+        set(&metrics.inline_granted, inline.granted);
+        let uncounted = inline.spent.saturating_sub(metrics.inline_spent.get());
+        metrics.inline_spent.inc_by(uncounted);
         // Of a disk that can't be looked at, the last word stays.
         if let Ok(disk) = statvfs(&self.data_dir) {
             let free = disk.blocks_available().saturating_mul(disk.fragment_size());

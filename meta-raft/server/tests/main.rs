@@ -3,6 +3,7 @@
 #![allow(missing_docs, unreachable_pub, reason = "nobody uses a test")]
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
+mod allowance;
 mod cluster;
 mod cluster_latency;
 mod directory_tokens;

@@ -19,9 +19,9 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 const TOKEN: &str = "test-token";
-const VOLUME: &str = "vol";
+pub const VOLUME: &str = "vol";
 /// No answer takes this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A few times per session time-out.
 const PING_EVERY: Duration = Duration::from_millis(400);

@@ -208,6 +208,7 @@ pub fn attach_as(
             ..SessionOptions::default()
         };
         let session = Session::attach_in(regions, options).await?;
+        session.set_inline_max(config.inline_max);
         let ready = async {
             // Without a mount, only a client of an ordinary mirror stays read-only after a promotion.
             let follows = asks_to_follow

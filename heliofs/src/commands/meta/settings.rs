@@ -30,6 +30,8 @@ pub(super) struct FileSettings {
     scrub_interval: Option<Time>,
     lineage_interval: Option<Time>,
     mirror_verify_interval: Option<Time>,
+    #[serde(deserialize_with = "bytes")]
+    pub(super) inline_rate: Option<u64>,
     pub(super) keep_core_level: bool,
     raft: Raft,
     sessions: Sessions,

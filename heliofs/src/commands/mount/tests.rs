@@ -217,6 +217,7 @@ fn an_upgrade_spells_options_so_that_other_releases_understand_them() {
 #[test]
 fn invalid_lists_are_usage_errors_that_repeat_no_secret() {
     let lists = "rw=false noatime=0 cache-dir=/a: io-timeout=10ms max-readahead=64 max-uploads=0 \
+        inline-max=257K \
         max-downloads=2000 segment-size=1K segment-size=16M,buffer-size=8M proxy-group=a threads=x \
         no-keeper,auto-upgrade token=hush secret-key=hush secret-key2=hush password=hush";
     for list in lists.split(' ') {

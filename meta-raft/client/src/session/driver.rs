@@ -693,6 +693,7 @@ impl Driver {
         let mut state = shared.state.lock();
         state.heard(BootInstant::now());
         state.saw(told);
+        state.allowance.granted(frame.inline_limit);
         let is_late = frame.responses.iter().any(|it| state.is_unknown(it.id));
         for response in frame.responses {
             gone |= state.answered(response, now, &mut completions);

@@ -70,6 +70,7 @@ impl Stream for Outgoing {
         if frame.is_some() || !confirmed.is_empty() {
             return Poll::Ready(Some(v1::ClientFrame {
                 confirmed,
+                inline_spent: state.allowance.report(),
                 within_lease: this.shared.lease.valid(),
                 ..frame.unwrap_or_default()
             }));

@@ -406,6 +406,16 @@ async fn a_redirect_is_followed_and_a_silent_leader_is_left() {
 }
 
 #[tokio::test]
+async fn a_renewed_session_keeps_the_inline_size_limit() {
+    let fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    session.set_inline_max(5000);
+    assert_eq!(session.renew().await.unwrap().inline_max(), 5000);
+    let beside = session.renew_with_opens(&[]).await.unwrap();
+    assert_eq!(beside.inline_max(), 5000);
+}
+
+#[tokio::test]
 async fn a_session_that_the_server_ended_fails_what_waits_and_all_that_follows() {
     let mut fake = fake().await;
     let session = attach(&[&fake], options()).await;

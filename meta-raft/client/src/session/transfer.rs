@@ -174,9 +174,11 @@ impl Session {
         let home = self.shared().home.lock().clone();
         let shared = super::driver::Shared::new(self.shared().regions.clone(), home, options);
         shared.skip_attempts(saved.next_attempt);
+        let inline_max = self.inline_max();
         {
             let mut state = shared.state.lock();
             state.restore(saved, opens, start);
+            state.allowance.flush_bytes_max = inline_max;
         }
         Box::pin(async move {
             let stop = CancellationToken::new();

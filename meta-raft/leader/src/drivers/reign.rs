@@ -60,6 +60,7 @@ async fn rule(leader: &Arc<Leader>, now: &Leadership) {
     drivers.spawn(reap::run(leader.clone()));
     drivers.spawn(work::run(leader.clone()));
     drivers.spawn(expiry::run(leader.clone()));
+    drivers.spawn(crate::allowance::run(leader.clone()));
     for driver in leader.node.drivers() {
         drivers.spawn(driver);
     }

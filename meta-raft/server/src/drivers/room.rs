@@ -48,6 +48,7 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
         if ctx.leadership.borrow().leading().is_none() {
             others.clear();
             ctx.room.set_shut(false);
+            ctx.hub.set_disk_short(ctx.room.is_short());
             continue;
         }
         let voters = admin.voters();
@@ -70,6 +71,8 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
         };
         let all: Vec<Voter> = voters.keys().map(known).collect();
         let shut = must_shut(&all);
+        let is_filling = all.iter().any(|it| it.is_short && !it.is_silent);
+        ctx.hub.set_disk_short(shut || is_filling);
         if ctx.room.set_shut(shut) {
             match shut {
                 true => tracing::error!(

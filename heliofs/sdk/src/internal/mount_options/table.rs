@@ -3,8 +3,8 @@
 use super::Change::{Both, Never, Remount};
 use super::definition::{Definition, Group, path, secret, switch, value};
 use super::values::{
-    add_proxy, address, atime, connections, count, flush_age, io_timeout, mirror_read, ratio,
-    recall_wait, segment_size, subdir, text, upload_delay,
+    add_proxy, address, atime, connections, count, flush_age, inline_max, io_timeout, mirror_read,
+    ratio, recall_wait, segment_size, subdir, text, upload_delay,
 };
 use crate::Proxies;
 use crate::internal::units::{parse_duration, parse_large_size as size, parse_positive_duration};
@@ -74,7 +74,7 @@ const MOUNT: &[Definition] = &[
 const DURABILITY: &[Definition] = &[
     switch("close-sync", |to| to.deferral.close_sync = true)
         .aliases(&["sync"]).opposite("no-close-sync").for_pods()
-        .help("close waits until the file's data is in the bucket and committed. By default it \
+        .help("close waits until the file's data is durable and committed. By default it \
                may return earlier if no other mount has the file open, space is reserved, and the \
                mount's backlog can be uploaded in about a second"),
     switch("dir-sync", |to| to.deferral.dir_sync = true)
@@ -141,6 +141,11 @@ const TRANSFER: &[Definition] = &[
         .by_default("128M").for_pods()
         .help("Largest read-ahead window of one reader. All readers together use at most 60% of \
                --buffer-size. 0 disables read-ahead"),
+    value("inline-max", "SIZE", |to, it| set(&mut to.config.inline_max, inline_max(it)))
+        .by_default("128K").for_pods()
+        .help("A flush of up to this size commits through the metadata cluster if a program waits \
+               for it, and moves to the bucket later. At most 256K. With 0, only unencrypted \
+               files of up to 4 KiB are stored inline"),
     value("max-uploads", "N", |to, it| set(&mut to.config.max_uploads, connections(it)))
         .by_default("64").for_pods()
         .help("Maximum number of concurrent uploads to the bucket"),

@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use heliofs_cache::MemberName;
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
 
 use crate::internal::{CONNECTIONS, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES, units};
 use crate::{AtimePolicy, MirrorRead, Proxies};
@@ -78,6 +79,11 @@ pub(super) fn connections(text: &str) -> Result<usize, String> {
 pub(super) fn segment_size(text: &str) -> Result<u64, String> {
     let bytes = Some(units::parse_large_size(text)?).filter(|it| SEGMENT_BYTES.contains(it));
     bytes.ok_or_else(|| "expected a size from 64K to 64M".to_owned())
+}
+
+pub(super) fn inline_max(text: &str) -> Result<u64, String> {
+    let bytes = Some(units::parse_size(text)?).filter(|it| *it <= COMMAND_BYTES_MAX as u64);
+    bytes.ok_or_else(|| "expected a size from 0 to 256K".to_owned())
 }
 
 pub(super) fn io_timeout(text: &str) -> Result<Duration, String> {

@@ -1,0 +1,176 @@
+//! Grants sessions their allowance of inline data, on frames that are sent anyway.
+//!
+//! `budget` decides, and this file connects it to the streams, the records and the clock. Nothing
+//! is replicated: an allowance ends with its stream, and a new leader measures what is stored.
+
+mod budget;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Instant;
+
+use heliofs_proto::v1::{self, change::Op as Change, command::Op};
+use meta_core::{Corruption, query};
+use parking_lot::Mutex;
+
+use self::budget::{Budget, PERIOD};
+use crate::Leader;
+use crate::hub::{Hub, VolumeSessions};
+use crate::interest::StreamId;
+
+/// What a leader knows of the cluster's inline data, in bytes.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct InlineUsage {
+    /// The data that waits to be moved to a bucket, as of this node's last measurement as leader.
+    pub stored: u64,
+    /// The allowance that sessions have not spent yet.
+    pub granted: u64,
+    /// The allowance that sessions have spent since this node started.
+    pub spent: u64,
+}
+
+/// The budget that all streams of a node share.
+#[derive(Clone)]
+pub(crate) struct Allowances(Arc<Mutex<Budget>>);
+
+impl Allowances {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Budget::new(Instant::now()))))
+    }
+
+    /// Opens the account of a stream that may write. `stored` is the volume's inline charge.
+    pub(crate) fn open(
+        &self,
+        stream: StreamId,
+        volume: &Arc<VolumeSessions>,
+        is_encrypted: bool,
+        stored: u64,
+    ) -> Arc<Account> {
+        self.0.lock().open(stream, volume.id, stored);
+        Arc::new(Account {
+            budget: Arc::clone(&self.0),
+            stream,
+            volume: Arc::clone(volume),
+            is_encrypted,
+        })
+    }
+}
+
+impl Hub {
+    /// Sets the cluster's rate of inline data while this node leads. 0 grants no allowance.
+    pub fn set_inline_rate(&self, bytes_per_second: u64) {
+        self.allowances().0.lock().set_rate(bytes_per_second);
+    }
+
+    /// Says whether a node's disk is nearly full. No allowance is granted while it is.
+    pub fn set_disk_short(&self, is_short: bool) {
+        self.allowances().0.lock().is_disk_short = is_short;
+    }
+
+    /// The figures behind the metrics of inline data.
+    pub fn inline_usage(&self) -> InlineUsage {
+        self.allowances().0.lock().usage()
+    }
+}
+
+/// One stream's part of the budget, which is freed when this is dropped.
+pub(crate) struct Account {
+    budget: Arc<Mutex<Budget>>,
+    stream: StreamId,
+    volume: Arc<VolumeSessions>,
+    is_encrypted: bool,
+}
+
+impl Account {
+    /// Counts what a frame reports and the commands that it carries.
+    pub(crate) fn received(&self, frame: &v1::ClientFrame) {
+        let now = Instant::now();
+        if frame.inline_spent != 0 {
+            self.budget
+                .lock()
+                .report(self.stream, frame.inline_spent, now);
+        }
+        for request in &frame.requests {
+            if let Some(v1::request::Body::Command(command)) = &request.body {
+                let has_data = has_inline_data(command);
+                self.budget.lock().command(self.stream, has_data, now);
+            }
+        }
+    }
+
+    /// Adds the current allowance to a welcome, a pong or the reply to a command.
+    pub(crate) fn grant(&self, frame: &mut v1::ServerFrame) {
+        let is_reply = |it: &v1::Response| matches!(it.body, Some(v1::response::Body::Reply(_)));
+        if let Some(welcome) = &mut frame.welcome {
+            welcome.inline_limit = Some(self.limit());
+        } else if frame.pong != 0 || frame.responses.iter().any(is_reply) {
+            frame.inline_limit = Some(self.limit());
+        }
+    }
+
+    fn limit(&self) -> u64 {
+        let is_withheld = self.is_encrypted && !self.volume.older_sessions.lock().is_empty();
+        self.budget
+            .lock()
+            .grant(self.stream, is_withheld, Instant::now())
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.budget.lock().close(self.stream);
+    }
+}
+
+impl fmt::Debug for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Account").field(&self.stream).finish()
+    }
+}
+
+/// Whether the command carries data that has to move to the bucket later.
+fn has_inline_data(command: &v1::Command) -> bool {
+    let counts = |extents: &[v1::Extent]| extents.iter().any(|it| it.inline_charge() > 0);
+    match &command.op {
+        Some(Op::Commit(commit)) => commit.files.iter().any(|file| counts(&file.extents)),
+        Some(Op::Put(put)) => counts(&put.extents),
+        Some(Op::Batch(batch)) => batch
+            .changes
+            .iter()
+            .any(|it| matches!(&it.op, Some(Change::Commit(file)) if counts(&file.extents))),
+        _ => false,
+    }
+}
+
+/// Measures the stored inline data in each period, until dropped. Damage stops the node.
+pub(crate) async fn run(leader: Arc<Leader>) {
+    loop {
+        if let Err(corruption) = measure(&leader) {
+            leader
+                .damage
+                .report("a volume's inline charge", &corruption);
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+fn measure(leader: &Leader) -> Result<(), Corruption> {
+    let mut stored = BTreeMap::new();
+    for volume in leader.hub.volumes() {
+        let charge = leader
+            .records()
+            .snapshot_view(|view| query::inline_charge(view, volume.id))?;
+        stored.insert(volume.id, charge);
+        let soft = volume.soft();
+        volume.older_sessions.lock().retain(|it| soft.knows(*it));
+    }
+    leader
+        .hub
+        .allowances()
+        .0
+        .lock()
+        .end_period(&stored, Instant::now());
+    Ok(())
+}
