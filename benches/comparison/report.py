@@ -1,11 +1,13 @@
 """Formats the results as Markdown."""
 
+import shlex
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from statistics import geometric_mean
 
 from .results import Results, machine
 from .rows import ROWS, Row
+from .settings import LATENCY
 from .workloads import scale
 
 NAMES = {
@@ -21,6 +23,7 @@ NAMES = {
 }
 FILE_SYSTEMS = ("heliofs", "other", "juicefs")
 USAGE_DIGITS = {"workload_cpu_seconds": 2, "cpu_seconds": 2, "fetched_mib": 0, "requests": 0}
+LATENCY_DIGITS = {"median_ms": 2, "p99_ms": 2, "per_second": 0, "node_peak_mib": 0}
 SAVED = "†"
 ABSENT = "-"
 
@@ -30,6 +33,7 @@ def render(results: Results) -> str:
         comparison(results),
         limits(results),
         programs(results),
+        latency(results),
         memory(results),
         growth(results),
         provenance(results),
@@ -113,6 +117,17 @@ def programs(results: Results) -> str:
     return table(["Program", *(f"{NAMES[system]}, s" for system in systems)], lines)
 
 
+def latency(results: Results) -> str:
+    trials = [trial for trial in results.trials if trial.group in LATENCY]
+    measured = dict.fromkeys((label, trial.system) for trial in trials for label in trial.samples)
+    lines = []
+    for label, system in measured:
+        values = [value(results, system, label, *column) for column in LATENCY_DIGITS.items()]
+        lines.append([label, NAMES[system], *values])
+    header = ["Latency", "System", "Median, ms", "p99, ms", "Per second", "Node peak RSS, MiB"]
+    return table(header, lines)
+
+
 def memory(results: Results) -> str:
     measured = dict.fromkeys(
         (label, trial.system)
@@ -155,6 +170,9 @@ def provenance(results: Results) -> str:
         f"- Machine: {machine()}.",
         f'- Settings: `{volume} BUCKET="{bucket}" {sizes} {memory}`.',
     ]
+    for command, flags in (("mount", it.mount_flags), ("meta", it.node_flags)):
+        if flags:
+            lines.append(f"- Extra flags of `heliofs {command}`: `{shlex.join(flags)}`.")
     for system in present(results, NAMES):
         for is_saved in (False, True):
             trials = [t for t in results.trials if (t.system, t.is_saved) == (system, is_saved)]

@@ -14,6 +14,8 @@ from .settings import BUILDS, Conditions
 
 # Raise this when a workload changes, so that older files are no longer merged.
 FORMAT = 5
+# These conditions do not affect the systems whose results are reused.
+HELIOFS_ONLY = ("mount_flags", "node_flags")
 
 
 @dataclass
@@ -58,7 +60,7 @@ class Results:
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise Failure(f"SAVED must be a file that OUT has written: {error!r}") from error
         for name, value in self.setup().items():
-            if setup.get(name) != value:
+            if setup.get(name) != value and name not in HELIOFS_ONLY:
                 raise Failure(
                     f"{path} has {name} = {setup.get(name)!r}, but this run has {value!r}; "
                     "use the same settings, or run without SAVED"

@@ -2,6 +2,7 @@
 
 import math
 import os
+import shlex
 import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -14,13 +15,15 @@ Usage: [SETTING=VALUE]... benches/compare [GROUP]...
        make bench [SETTING=VALUE]... [ONLY="GROUP..."]
 
 Groups: large, dataset, tree, names, far and programs run by default.
-Other groups: memory, scale and waiting.
+Other groups: memory, scale and waiting, and for heliofs only, flood and sizes.
 
 ROUNDS=1              Trials of each group on each system. The tables show medians.
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
 ENCRYPT=0             1 encrypts the volumes with AES-256-GCM.
 BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
 NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
+MOUNT_FLAGS="FLAG..." More flags for `heliofs mount`, such as "--inline-max 64K".
+NODE_FLAGS="FLAG..."  More flags for `heliofs meta`, such as "--inline-rate 8M".
 SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
 RESIDENT=0            1 keeps a virtual machine from returning its free memory to the host.
 SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, juicefs, tuned, null, verifying,
@@ -39,11 +42,13 @@ HELIOFS_SCRATCH=DIR   The directory for logs and caches, which should be on a di
 
 SYNTHETIC = ("large", "dataset", "tree", "names", "far")
 COMPARED = (*SYNTHETIC, "programs")
-GROUPS = (*COMPARED, "memory", "scale", "waiting")
+PORTABLE = (*COMPARED, "memory", "scale", "waiting")
+LATENCY = ("flood", "sizes")
+GROUPS = (*PORTABLE, *LATENCY)
 
 # The groups that each system can run, in the order in which the systems take turns.
 SYSTEMS = {
-    "juicefs": GROUPS,
+    "juicefs": PORTABLE,
     "heliofs": GROUPS,
     "other": GROUPS,
     "encrypted": ("programs",),
@@ -89,6 +94,8 @@ class Conditions:
     settle_seconds: int
     resident: bool
     programs_scale: int
+    mount_flags: list[str]
+    node_flags: list[str]
 
 
 @dataclass(frozen=True)
@@ -128,6 +135,12 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
     def switch(name: str) -> bool:
         return choose(f"value of {name}", [given.get(name, "0")], ("0", "1")) == ["1"]
 
+    def flags(name: str) -> list[str]:
+        try:
+            return shlex.split(given.get(name, ""))
+        except ValueError as error:
+            raise Failure(f"{name} must be quoted as in a shell: {error}") from None
+
     def path(name: str) -> Path | None:
         return Path(given[name]).absolute() if name in given else None
 
@@ -146,6 +159,8 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             number("SETTLE", 0, 0),
             switch("RESIDENT"),
             number("PROGRAMS_SCALE", 1, 1),
+            flags("MOUNT_FLAGS"),
+            flags("NODE_FLAGS"),
         ),
         programs={
             system: program(variable, given[variable])
@@ -160,6 +175,8 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
     )
     if settings.conditions.nodes > NODES_MAX:
         raise Failure(f"NODES must be at most {NODES_MAX}")
+    if "sizes" in settings.groups and "inline-max" in given.get("MOUNT_FLAGS", ""):
+        raise Failure("the group sizes sets --inline-max itself; remove it from MOUNT_FLAGS")
     if "other" in settings.systems and "other" not in settings.programs:
         raise Failure("the system other needs OTHER=PROGRAM")
     if not any(map(settings.systems_for, settings.groups)):

@@ -190,6 +190,7 @@ class Heliofs(Distributed):
     def start_node(self, node: int, port: int, *flags: str) -> None:
         name = f"node-{node}"
         place = ("--data-dir", Path(name).absolute(), "--listen", f"127.0.0.1:{port}")
+        flags = (*flags, *self.conditions.node_flags)
         self.servers.start(name, self.program, "meta", "--id", node, *place, *flags)
 
     def add_node(self, node: int) -> None:
@@ -197,7 +198,7 @@ class Heliofs(Distributed):
         self.servers.retry(lambda: run(self.program, "raft", "add", self.url, node, address))
 
     def mount_arguments(self) -> list[str]:
-        return [self.url, "vol"]
+        return [*self.conditions.mount_flags, self.url, "vol"]
 
     def set_quota(self, mount: Path, name: str) -> None:
         run(self.program, "quota", "set", mount / name, "--capacity", "100G")

@@ -12,11 +12,13 @@ from .settings import Conditions
 from .workloads import (
     dataset,
     far,
+    flood,
     large,
     memory,
     names,
     programs,
     scale,
+    sizes,
     tree,
     waiting,
 )
@@ -33,6 +35,8 @@ WORKLOADS: dict[str, Callable[[systems.System], None]] = {
     "memory": memory.run,
     "scale": scale.run,
     "waiting": waiting.run,
+    "flood": flood.run,
+    "sizes": sizes.run,
 }
 
 

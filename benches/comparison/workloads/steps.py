@@ -2,10 +2,16 @@
 
 import os
 import shutil
+import statistics
+import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
+
+from ..errors import Failure
+from ..processes import memory_mib
+from ..systems import System
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -32,3 +38,25 @@ def create_files(directory: Path, prefix: str, count: int) -> None:
 def remove_tree(directory: Path, mount: Path) -> None:
     shutil.rmtree(directory)
     sync_directory(mount)
+
+
+def timed(work: Callable[[], object]) -> float:
+    start = time.monotonic()
+    work()
+    return time.monotonic() - start
+
+
+def record_latency(system: System, label: str, latencies: list[float], seconds: float) -> None:
+    """Records the operations that ran within `seconds`, and the nodes' peak memory so far."""
+    system.servers.check()
+    if len(latencies) < 2:
+        raise Failure(f"{label}: only {len(latencies)} operations ran in {seconds:.0f} s")
+    percentiles = statistics.quantiles(latencies, n=100, method="inclusive")
+    nodes = [it for name, it in system.servers.running.items() if name.startswith("node-")]
+    system.samples[label] = {
+        "median_ms": percentiles[49] * 1000,
+        "p99_ms": percentiles[98] * 1000,
+        "per_second": len(latencies) / seconds,
+        "node_peak_mib": max(memory_mib(node.pid, "VmHWM") for node in nodes),
+    }
+    print(f"    {percentiles[49] * 1000:7.2f} ms  {label}", flush=True)

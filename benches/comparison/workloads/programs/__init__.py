@@ -2,19 +2,16 @@
 
 import os
 import sys
-import time
 from functools import partial
 from pathlib import Path
 
 from ... import processes
 from ...content import expect
-from ...systems import Distributed, System
+from ...systems import System
 from . import checks
 from .inputs import Inputs
 
 REMOVED = ("site", "tar", "clone")
-# heliofs delegates a directory only after other mounts have left it alone for this long.
-ALONE_SECONDS = 5
 
 
 def scripts(inputs: Inputs) -> dict[str, str]:
@@ -79,8 +76,6 @@ def run(system: System) -> None:
     system.unmount(third)
     kept = set(os.listdir(results)) - set(REMOVED)
     checks.verify(inputs, results)
-    if isinstance(system, Distributed):
-        time.sleep(ALONE_SECONDS)
 
     measure("rm -r on the other host", f'cd "$B"; rm -r {" ".join(REMOVED)}')
     expect("what rm left", set(os.listdir(system.mount() / "work")), kept)
