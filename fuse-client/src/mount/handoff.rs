@@ -105,6 +105,12 @@ impl Uncached<'_> {
     /// Flushes everything to the bucket and pauses the mount. It keeps trying until `deadline`.
     pub fn pause(&self, deadline: Instant) -> BoxFuture<'_, Result<Saved<'_>, PauseError>> {
         Box::pin(async move {
+            // The successor does not know which files have inline data. What programs write from
+            // here on is left to the next compaction, so that they do not wait for it.
+            let half = deadline.saturating_duration_since(Instant::now()) / 2;
+            if timeout(half, self.mounted.fs.move_inline()).await.is_err() {
+                tracing::info!("the hand-off leaves inline data to the next compaction");
+            }
             sleep_until(self.since + KERNEL_CACHES_FOR).await;
             let (mut patience, mut lock_waits) = (DRAIN_FIRST, 0);
             loop {

@@ -4,7 +4,7 @@
 //! Frames that are mostly alive are copied as they are, others by their live ranges; neighbours are read with one request, some
 //! segments ahead. Nothing is locked: the cluster moves only what still lies where it was copied from.
 
-mod inline;
+pub(crate) mod inline;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -71,6 +71,16 @@ pub struct Compacted {
     pub written_bytes: u64,
     /// What could not be read, and stays where it is: (inode, extent, why).
     pub unreadable: Vec<(u64, v1::Extent, String)>,
+}
+
+impl Compacted {
+    fn absorb(&mut self, other: Self) {
+        self.segments += other.segments;
+        self.moved_bytes += other.moved_bytes;
+        self.written_segments += other.written_segments;
+        self.written_bytes += other.written_bytes;
+        self.unreadable.extend(other.unreadable);
+    }
 }
 
 /// Compacts segments of one volume.

@@ -32,7 +32,7 @@ use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
 use crate::data::write::resume::Recovery;
-use crate::data::write::whole::Placed;
+use crate::data::write::whole::{Inlined, Placed};
 use crate::errno::FsResult;
 use crate::inode::Inode;
 use crate::kernel::Kernel;
@@ -513,6 +513,18 @@ impl Fs {
     /// volumes from feature version 12 on.
     pub fn inline_bytes_max(&self) -> u64 {
         self.data.inline.inline_bytes_max()
+    }
+
+    /// Prepares the content of a new file for an inline commit. `None`: it must be uploaded.
+    #[doc(hidden)]
+    pub fn inline_whole(&self, bytes: &Bytes) -> FsResult<Option<Inlined<'_>>> {
+        self.data.inline_whole(bytes)
+    }
+
+    /// Moves this client's inline data to the bucket before it stops, unless that makes no progress.
+    #[doc(hidden)]
+    pub fn move_inline(&self) -> futures::future::BoxFuture<'_, ()> {
+        Box::pin(self.data.mover.move_last())
     }
 
     /// Stores a file's bytes from `offset` on, at most a frame of them. What fills no segment shares one with what comes at the same

@@ -96,9 +96,7 @@ impl Shutdown {
             fs.data.discard_abandoned();
             if missing.is_empty() {
                 fs.close_all().await;
-                give_up
-                    .run_until_cancelled(fs.data.appender.move_last_appends())
-                    .await;
+                give_up.run_until_cancelled(fs.data.mover.move_last()).await;
             }
             lost.extend(left(fs, missing, false).await);
             let mut earlier = std::mem::take(&mut *self.lost.lock());
@@ -127,7 +125,13 @@ impl Shutdown {
             }
             fs.session().detach().await;
             if lost.is_empty() {
-                tracing::info!("everything is stored");
+                match fs.data.storage.staging.as_ref().map_or(0, |it| it.bytes()) {
+                    0 => tracing::info!("everything is stored"),
+                    bytes => tracing::warn!(
+                        bytes,
+                        "some data is only staged on this host; mount again with the same cache directory to upload it"
+                    ),
+                }
                 return Ok(());
             }
             for file in &lost {

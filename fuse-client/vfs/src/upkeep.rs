@@ -4,7 +4,7 @@
 //! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
 //! - `queries`: others want a delegated file's attributes; `reclaim`: takes delegations again for unflushed data
 //! - `segments`: deletes dead segments, compacts sparse ones
-//! - `feature_version`: notices when small files must be encrypted
+//! - `feature_version`: notices the versions that change how small data is stored
 //! - `activity`: reports throughput and unflushed data to the leader
 //! - `space`: follows the limits and returns idle reservations
 
@@ -76,6 +76,7 @@ impl Upkeep {
         let files = data.clone();
         runtime.spawn(outbox.clone().run_ahead(move |fate| match fate {
             Fate::Orphaned(ino) => files.orphaned(ino),
+            Fate::Committed(op, at) => files.queued_commit_applied(op, at),
             Fate::Trashed(ino) => files.trashed(ino),
             Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
         }));
@@ -83,7 +84,7 @@ impl Upkeep {
         if let Some(arena) = cx.coherence.inodes.closed.arena() {
             cx.spawn_until_stop(closed::run_release(arena.clone()));
         }
-        cx.spawn_until_stop(data.appender.clone().run_append_mover());
+        cx.spawn_until_stop(data.mover.clone().run());
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_holder_notices());
         cx.spawn_until_stop(upkeep.clone().run_reclaims());

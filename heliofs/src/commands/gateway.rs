@@ -216,6 +216,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     if tokio::time::timeout(STOP_WITHIN, serving).await.is_err() {
         tracing::warn!("aborting the requests in flight");
     }
+    fs.move_inline().await;
     fs.stop();
     fs.session().detach().await;
     Ok(())

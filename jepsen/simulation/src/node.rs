@@ -8,7 +8,8 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, iter};
 use heliofs_proto::ids::VolumeId;
-use heliofs_proto::v1::{self, FsError, command::Op};
+use heliofs_proto::v1::{self, FsError, command::Op, maintain::Ask, maintained::Answer};
+use meta_core::query::{list_inline, read_inline};
 use meta_leader::chores::Chore;
 use meta_leader::hub::VolumeSessions;
 use meta_leader::leadership::Leadership;
@@ -80,14 +81,15 @@ impl Node {
         Err(ReadError::NoLeader { leader: None })
     }
 
-    async fn find_inline(
-        &self,
-        volume: &VolumeSessions,
-        ask: v1::FindInline,
-    ) -> Result<v1::Response, Failed> {
+    async fn maintain(&self, volume: &VolumeSessions, ask: Ask) -> Result<v1::Response, Failed> {
         self.round().await?;
-        let page = meta_core::query::find_inline(&self.memory.0.read().records, volume.id, &ask)?;
-        let answer = Some(v1::maintained::Answer::Inline(page));
+        let memory = self.memory.0.read();
+        let (view, id) = (&memory.records, volume.id);
+        let answer = Some(match ask {
+            Ask::ListInline(ask) => Answer::InlineFiles(list_inline(view, id, &ask)?),
+            Ask::ReadInline(ask) => Answer::Inline(read_inline(view, id, &ask)?),
+            _ => return Ok(reads::refusal(FsError::NotSupported)),
+        });
         Ok(v1::Response {
             body: Some(v1::response::Body::Maintained(v1::Maintained { answer })),
             ..Default::default()
@@ -160,8 +162,8 @@ impl meta_leader::Node for Node {
         match chore {
             Chore::Deletions(ask) => Box::pin(self.deletions(volume, session, ask)),
             Chore::Maintain(v1::Maintain {
-                ask: Some(v1::maintain::Ask::FindInline(ask)),
-            }) => Box::pin(self.find_inline(volume, ask)),
+                ask: Some(ask @ (Ask::ListInline(_) | Ask::ReadInline(_))),
+            }) => Box::pin(self.maintain(volume, ask)),
             Chore::Copies(_) | Chore::Maintain(_) => {
                 Box::pin(ready(Ok(reads::refusal(FsError::NotSupported))))
             }

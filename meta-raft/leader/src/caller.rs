@@ -121,9 +121,9 @@ fn refuse_with(body: &Body, is_admin: bool, is_read_only: bool) -> Option<FsErro
         // Both report what was done in a bucket.
         Body::TakeDeletions(_) | Body::TakeCopies(_) => is_read_only.then_some(FsError::ReadOnly),
         Body::Maintain(ask) => match &ask.ask {
-            Some(Ask::TakeSparse(_) | Ask::FindInline(_)) => {
-                is_read_only.then_some(FsError::ReadOnly)
-            }
+            Some(
+                Ask::TakeSparse(_) | Ask::FindInline(_) | Ask::ListInline(_) | Ask::ReadInline(_),
+            ) => is_read_only.then_some(FsError::ReadOnly),
             Some(
                 Ask::ListSegments(_)
                 | Ask::CheckSegments(_)

@@ -1,16 +1,36 @@
-//! Copies inline appends from the metadata into segments.
+//! Copies inline data from the metadata into segments.
 //!
 //! This needs no lease or lock. The cluster moves only the extents that nobody has rewritten since
 //! they were read, and frees a segment to which it moves none.
 
+mod fetch;
+
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use heliofs_proto::error::FsError;
-use heliofs_proto::ids::Ino;
+use heliofs_proto::inline::FILES_PER_QUERY;
 use heliofs_proto::limits::{INLINE_BYTES_MAX, INLINE_EXTENTS_PER_RELOCATE};
-use heliofs_proto::v1::{self, command::Op, maintain::Ask, maintained::Answer};
+use heliofs_proto::v1::{self, command::Op};
 use meta_client::ClientError;
 
+pub(crate) use self::fetch::Listing;
 use super::{CompactError, Compacted, Compactor, MOVES};
+
+/// The segments that are read, uploaded and committed at once, and the size of each. Together they
+/// bound the memory of a move.
+const LOADS: usize = 4;
+const LOAD_BYTES: u64 = 4 << 20;
+const LOAD_FILES: usize = 4 * FILES_PER_QUERY;
+
+/// What one read asks for. It leaves space in a response for the file that exceeds it.
+const READ_BYTES: u64 = 768 << 10;
+
+/// The reads or commands that one load has in flight. The session's other requests queue behind them.
+const REQUESTS: usize = 3;
+
+/// How often a load is uploaded before the error is returned.
+const ATTEMPTS: usize = 3;
 
 /// Adjacent inline extents of one file. They become one frame and one extent.
 ///
@@ -24,17 +44,15 @@ struct Run {
     extents: Vec<v1::Extent>,
 }
 
-/// The inline appends that go into one segment.
+/// The inline data that goes into one segment.
 #[derive(Default)]
 struct Load {
     runs: Vec<Run>,
-    bytes: u64,
 }
 
 impl Load {
     fn push(&mut self, page: u64, ino: u64, extent: v1::Extent) {
         let end = extent.offset + extent.length;
-        self.bytes += extent.length;
         match self.runs.last_mut() {
             Some(run) if (run.page, run.ino, run.end) == (page, ino, extent.offset) => {
                 run.end = end;
@@ -54,58 +72,106 @@ impl Load {
 }
 
 impl Compactor<'_> {
-    /// Moves all inline appends of the volume, which must have feature version 14, into segments.
+    /// Moves the inline data of the volume, which must have feature version 14, into segments.
     ///
     /// Cancelling it loses nothing: at worst a new segment that nothing refers to is left for gc.
     /// Errors: see [`CompactError`]; what was moved before stays moved.
     pub async fn move_all_inline(&self) -> Result<Compacted, CompactError> {
-        let all = v1::FindInline {
-            all_files: true,
-            ..v1::FindInline::default()
-        };
-        self.move_found(vec![all]).await
+        let (mut done, mut from_ino) = (Compacted::default(), 0);
+        loop {
+            let listing = Listing::of_volume(self.session, from_ino).await?;
+            from_ino = listing.next_ino;
+            done.absorb(self.move_inline(listing).await?);
+            if from_ino == 0 {
+                return Ok(done);
+            }
+        }
     }
 
     /// Like [`Self::move_all_inline`], for some files only.
-    pub(crate) async fn move_inline(&self, inos: &[u64]) -> Result<Compacted, CompactError> {
-        let one = |ino: &u64| v1::FindInline {
-            ino: *ino,
-            ..v1::FindInline::default()
-        };
-        self.move_found(inos.iter().map(one).collect()).await
+    pub(crate) fn move_inline(
+        &self,
+        mut listing: Listing,
+    ) -> BoxFuture<'_, Result<Compacted, CompactError>> {
+        // A reader of a directory then finds its files side by side.
+        listing.files.sort_unstable_by_key(|it| (it.parent, it.ino));
+        Box::pin(async move {
+            let bytes = self.segment_bytes.clamp(1, LOAD_BYTES);
+            let mut loads = Vec::new();
+            for files in divide(&listing.files, bytes, LOAD_FILES) {
+                loads.push(self.move_load(&listing, files));
+            }
+            // An error cancels no other load, whose object would be left for gc.
+            let results: Vec<_> = stream::iter(loads).buffer_unordered(LOADS).collect().await;
+            let mut done = Compacted::default();
+            for result in results {
+                done.absorb(result?);
+            }
+            if let Some((ino, _, error)) = done.unreadable.first() {
+                let extents = done.unreadable.len();
+                tracing::error!(ino, extents, %error, "damaged inline data cannot move to the bucket; run `heliofs fsck --level data`");
+            }
+            Ok(done)
+        })
     }
 
-    async fn move_found(&self, searches: Vec<v1::FindInline>) -> Result<Compacted, CompactError> {
-        // If the cluster is still in this epoch at the move, everything was read in it. The
-        // session may not have seen a position yet, so this asks for one.
-        let epoch = self.session.get_attr(Ino::ROOT).await?.1.epoch.0;
-        let (mut load, mut done) = (Load::default(), Compacted::default());
-        let mut pages = 0;
-        for mut search in searches {
-            loop {
-                pages += 1;
-                let ask = Ask::FindInline(search);
-                let Answer::Inline(page) = self.session.maintain(ask).await? else {
-                    return Err(CompactError::Answer);
-                };
-                for placed in page.extents {
-                    let extent = placed.extent.filter(is_complete);
-                    load.push(pages, placed.ino, extent.ok_or(CompactError::Answer)?);
-                    if load.bytes >= self.segment_bytes {
-                        let full = std::mem::take(&mut load);
-                        self.store_inline(full, epoch, &mut done).await?;
-                    }
+    /// Moves the data of `files` into one segment.
+    async fn move_load(
+        &self,
+        listing: &Listing,
+        files: &[v1::InlineFile],
+    ) -> Result<Compacted, CompactError> {
+        let mut done = Compacted::default();
+        for _ in 0..ATTEMPTS {
+            done.unreadable.clear();
+            let load = self.read_load(listing, files, &mut done).await?;
+            if load.runs.is_empty() {
+                return Ok(done);
+            }
+            match self.store_inline(load, listing.epoch, &mut done).await {
+                // Either the IDs are those of an earlier session, or the files of the first command
+                // have vanished, which has freed the segment.
+                Err(CompactError::Meta(ClientError::Verdict(FsError::SegmentFenced))) => {
+                    self.ids.retire();
                 }
-                if page.end {
-                    break;
-                }
-                (search.ino, search.offset) = (page.next_ino, page.next_offset);
+                stored => return stored.map(|()| done),
             }
         }
-        if load.bytes > 0 {
-            self.store_inline(load, epoch, &mut done).await?;
+        Err(ClientError::Verdict(FsError::SegmentFenced).into())
+    }
+
+    /// Reads and decrypts the data of `files`. A damaged extent is reported, and stays inline.
+    async fn read_load(
+        &self,
+        listing: &Listing,
+        files: &[v1::InlineFile],
+        done: &mut Compacted,
+    ) -> Result<Load, CompactError> {
+        let mut reads = Vec::new();
+        for files in divide(files, READ_BYTES, FILES_PER_QUERY) {
+            reads.push(listing.read(self.session, files));
         }
-        Ok(done)
+        let pages = stream::iter(reads).buffered(REQUESTS).try_concat().await?;
+        let mut load = Load::default();
+        for (number, page) in (0..).zip(pages) {
+            for v1::PlacedExtent { ino, extent } in page {
+                let extent = extent.ok_or(CompactError::Answer)?;
+                let why = match self.store.decrypt_inline(extent.clone()) {
+                    Ok(plain) if is_complete(&plain) => {
+                        load.push(number, ino, plain);
+                        continue;
+                    }
+                    Ok(_) => "the inline data has the wrong length".to_owned(),
+                    Err(error) => error.to_string(),
+                };
+                let place = v1::Extent {
+                    inline_bytes: Bytes::new(),
+                    ..extent
+                };
+                done.unreadable.push((ino, place, why));
+            }
+        }
+        Ok(load)
     }
 
     /// Uploads one segment, and then lets the extents refer to it.
@@ -140,25 +206,42 @@ impl Compactor<'_> {
                 seq: extent.seq,
                 to_segment: id.0,
                 to_frame: frame.0,
-                // A run is at most a segment long.
+                // A run is at most a response long.
                 to_frame_offset: (extent.offset - start) as u32,
             })
         });
+        let mut proposals = Vec::new();
         for inline in commands(moves) {
             let op = Op::Relocate(v1::Relocate {
                 segments: vec![record],
                 moves: Vec::new(),
                 inline,
             });
-            let reply = self.session.mutate(v1::Caller::default(), op).await;
-            if let Err(ClientError::Verdict(FsError::SegmentFenced)) = reply {
-                // The IDs may be those of an earlier session.
-                self.ids.retire();
-            }
+            proposals.push(self.session.mutate(v1::Caller::default(), op));
+        }
+        let mut replies = stream::iter(proposals).buffered(REQUESTS);
+        while let Some(reply) = replies.next().await {
             done.moved_bytes += reply?.value;
         }
         Ok(())
     }
+}
+
+/// Divides `files` into groups of similar size, each of which exceeds `bytes_max` by less than its
+/// last file. Filling each group in turn would leave a tiny last one.
+fn divide(files: &[v1::InlineFile], bytes_max: u64, files_max: usize) -> Vec<&[v1::InlineFile]> {
+    let total: u64 = files.iter().map(|file| file.bytes).sum();
+    let share = total.div_ceil(total.div_ceil(bytes_max).max(1));
+    let (mut groups, mut start, mut bytes) = (Vec::new(), 0, 0);
+    for (index, file) in files.iter().enumerate() {
+        let end = index + 1;
+        bytes += file.bytes;
+        if bytes >= share || end - start == files_max || end == files.len() {
+            groups.push(&files[start..end]);
+            (start, bytes) = (end, 0);
+        }
+    }
+    groups
 }
 
 fn is_complete(extent: &v1::Extent) -> bool {
@@ -201,6 +284,22 @@ mod tests {
             to_frame_offset: index * 10,
             ..v1::InlineMove::default()
         }
+    }
+
+    #[test]
+    fn files_are_divided_evenly_and_within_both_limits() {
+        let file = v1::InlineFile {
+            bytes: 10,
+            ..v1::InlineFile::default()
+        };
+        let lengths = |count, files_max| -> Vec<usize> {
+            let files = vec![file; count];
+            let groups = divide(&files, 100, files_max);
+            groups.iter().map(|group| group.len()).collect()
+        };
+        assert_eq!(lengths(21, 100), [7, 7, 7]);
+        assert_eq!(lengths(10, 4), [4, 4, 2]);
+        assert!(lengths(0, 4).is_empty());
     }
 
     #[test]

@@ -1,18 +1,31 @@
-//! Notices when an encrypted volume reaches the feature version that encrypts small files.
+//! Notices when a volume reaches the feature versions that change how small data is stored.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
 
 use super::Upkeep;
 
 /// A session is told the version only when it attaches, so a client that started earlier polls.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
+/// For a version that only makes the client faster.
+const SLOW_POLL_EVERY: Duration = Duration::from_secs(30);
+
 impl Upkeep {
-    /// Returns at once unless the volume is encrypted and has an older version.
+    /// Returns once the volume has all of these versions, and retries after an error.
     pub(super) async fn run_feature_version(self: Arc<Self>) {
+        self.await_inline_encryption().await;
+        let inline = &self.data.inline;
+        while inline.reaches_feature_version(CORE_LEVEL_SMALL_DATA).await != Ok(true) {
+            tokio::time::sleep(SLOW_POLL_EVERY).await;
+        }
+    }
+
+    /// Returns at once unless the volume is encrypted and has an older version.
+    async fn await_inline_encryption(&self) {
         if !self.data.inline.awaits_inline_encryption() {
             return;
         }

@@ -125,12 +125,19 @@ impl Upkeep {
     pub(super) async fn run_compaction(self: Arc<Self>, options: CompactionOptions) {
         let mut sightings = Sightings::new(options.pause);
         let mut wait = options.pause;
+        let mut unswept = Duration::ZERO;
         while self.unless_stopped(sleep(wait)).await.is_some() {
             if self.cx.session().welcome().mirror {
                 // Its objects are the source's, which compacts them.
                 continue;
             }
-            let turn = self.compact_some(&options, &mut sightings);
+            // Not in each turn of a busy compaction: a sweep also takes data that is about to die.
+            unswept += wait;
+            let sweeps = unswept >= options.pause;
+            if sweeps {
+                unswept = Duration::ZERO;
+            }
+            let turn = self.compact_some(&options, &mut sightings, sweeps);
             wait = match self.unless_stopped(turn).await {
                 None => return,
                 Some(Ok(true)) => sightings.settle,
@@ -152,6 +159,7 @@ impl Upkeep {
         &self,
         options: &CompactionOptions,
         sightings: &mut Sightings,
+        sweeps: bool,
     ) -> Result<bool, CompactError> {
         let session = self.cx.session();
         let ask = Ask::TakeSparse(v1::TakeSparse {
@@ -178,7 +186,7 @@ impl Upkeep {
             },
             leased: Some(&|| Arc::ptr_eq(&store, &self.data.store())),
         };
-        if sparse.leased {
+        if sparse.leased && sweeps {
             self.sweep_inline(&compactor).await;
         }
         if chosen.is_empty() {
@@ -199,8 +207,8 @@ impl Upkeep {
         Ok(only_met || urgent && busy)
     }
 
-    /// Moves the inline appends that no writer will move, because it has crashed or because they
-    /// are copies. After an error they are left for the next turn.
+    /// Moves the inline data that no writer will move, because it has crashed or because the data
+    /// is a copy. After an error it is left for the next sweep.
     async fn sweep_inline(&self, compactor: &Compactor<'_>) {
         let is_indexed = self
             .data
@@ -209,7 +217,7 @@ impl Upkeep {
         if is_indexed.await == Ok(true)
             && let Err(error) = compactor.move_all_inline().await
         {
-            tracing::debug!(%error, "cannot move inline appends to the bucket yet");
+            tracing::debug!(%error, "cannot move inline data to the bucket yet");
         }
     }
 }

@@ -150,8 +150,10 @@ async fn all(
     // Deleted between listing and reading, since nothing refers to them any more: no damage.
     let mut unreadable = Vec::new();
     for found in std::mem::take(&mut total.unreadable) {
-        let state = segments::states(compactor.session, &[found.1.segment]).await?;
-        if state == [SegmentState::Live] {
+        if found.1.is_inline()
+            || segments::states(compactor.session, &[found.1.segment]).await?
+                == [SegmentState::Live]
+        {
             unreadable.push(found);
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
+use heliofs_proto::inline::FILES_PER_QUERY;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer, response::Body};
 use meta_core::query::{self, Claim, PAGE_MAX};
 use meta_core::records::SegmentRecord;
@@ -114,6 +115,22 @@ pub(super) async fn serve(
         Ask::FindInline(ask) => {
             let find =
                 move |state: State| state.snapshot_view(|view| query::find_inline(view, id, &ask));
+            Answer::Inline(search(ctx, find).await??)
+        }
+        Ask::ListInline(ask) => {
+            if ask.inos.len() > FILES_PER_QUERY {
+                return Ok(refusal(FsError::Invalid));
+            }
+            let find =
+                move |state: State| state.snapshot_view(|view| query::list_inline(view, id, &ask));
+            Answer::InlineFiles(search(ctx, find).await??)
+        }
+        Ask::ReadInline(ask) => {
+            if ask.inos.len() > FILES_PER_QUERY {
+                return Ok(refusal(FsError::Invalid));
+            }
+            let find =
+                move |state: State| state.snapshot_view(|view| query::read_inline(view, id, &ask));
             Answer::Inline(search(ctx, find).await??)
         }
         Ask::CheckRecords(ask) => {

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
 use heliofs_proto::limits::{FRAME_BYTES_MAX, PUT_EXTENTS_MAX};
 use heliofs_proto::v1;
-use heliofs_vfs::Placed;
+use heliofs_vfs::{Fs, Placed};
 use md5::{Digest, Md5};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -71,6 +72,10 @@ pub struct Written {
     placed: Vec<Placed>,
     /// Of a small one: all its bytes, which are kept with the metadata.
     inline: Bytes,
+    /// All bytes of one that may fit into its command. It is uploaded only if it does not.
+    pub(super) unsent: Bytes,
+    /// The memory of `unsent`.
+    _lease: Option<Lease>,
     /// Bytes.
     pub length: u64,
     /// Their sum.
@@ -78,7 +83,22 @@ pub struct Written {
 }
 
 impl Written {
-    /// For a command that is about to be proposed.
+    /// The same body, with nothing left unsent.
+    pub(super) async fn uploaded(&self, fs: &Fs) -> Result<Self, Error> {
+        let mut placed = self.placed.clone();
+        if !self.unsent.is_empty() {
+            placed.push(fs.place(0, vec![self.unsent.clone()]).await?);
+        }
+        Ok(Self {
+            placed,
+            inline: self.inline.clone(),
+            length: self.length,
+            md5: self.md5,
+            ..Self::default()
+        })
+    }
+
+    /// For a command that is about to be proposed, after [`Self::uploaded`].
     pub(super) fn name(&self) -> (Vec<v1::Segment>, Vec<v1::Extent>) {
         if !self.inline.is_empty() {
             let inline = v1::Extent {
@@ -122,7 +142,7 @@ async fn stored(storing: Storing) -> Result<Placed, Error> {
 }
 
 impl Objects {
-    /// Stores a body. `seen` is shown every byte.
+    /// Stores a body, or keeps a small one in memory until it is put. `seen` is shown every byte.
     ///
     /// Errors: `Broken`, if the body ends with an error or falls silent; `TooLarge`, `Busy`, `Unavailable`, `NoRoom`.
     pub async fn write<S, E>(
@@ -290,6 +310,11 @@ impl Writer<'_> {
             let metrics = self.objects.fs.metrics();
             metrics.written_bytes.inc_by(self.written.length);
             self.written.inline = self.frame.bytes.into();
+        } else if self.frame.offset == 0 && self.frame.bytes.len() <= COMMAND_BYTES_MAX {
+            let metrics = self.objects.fs.metrics();
+            metrics.written_bytes.inc_by(self.written.length);
+            self.written.unsent = self.frame.bytes.into();
+            self.written._lease = self.frame.lease.map(|(lease, _)| lease);
         } else if !self.frame.bytes.is_empty() {
             self.store().await?;
         }

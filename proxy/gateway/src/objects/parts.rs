@@ -237,6 +237,7 @@ impl Objects {
         written: &Written,
         sums: &str,
     ) -> Result<(), Error> {
+        let written = written.uploaded(&self.fs).await?;
         let (segments, extents) = written.name();
         let etag = format!("{} {sums}", written.etag());
         let put = v1::Put {

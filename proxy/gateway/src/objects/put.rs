@@ -76,6 +76,24 @@ impl Objects {
         if is_directory && written.length > 0 {
             return Err(NO_BYTES);
         }
+        if !written.unsent.is_empty()
+            && let Some(inlined) = self.fs.inline_whole(&written.unsent)?
+        {
+            let put = v1::Put {
+                extents: inlined.extents(),
+                etag: new.record(&written.etag()),
+                ..v1::Put::default()
+            };
+            match self.place(bucket, key, put, new).await {
+                Ok(object) => {
+                    inlined.committed(object.attr.ino);
+                    return Ok(object);
+                }
+                Err(refused) if refused.exceeds_inline_limit => inlined.rejected(),
+                Err(refused) => return Err(refused.error),
+            }
+        }
+        let written = written.uploaded(&self.fs).await?;
         let (segments, extents) = written.name();
         let put = v1::Put {
             segments,
@@ -306,6 +324,7 @@ pub(super) struct Refused {
     pub(super) error: Error,
     /// It will not take effect later either.
     pub(super) is_certain: bool,
+    exceeds_inline_limit: bool,
 }
 
 impl From<Error> for Refused {
@@ -313,6 +332,7 @@ impl From<Error> for Refused {
         Self {
             error,
             is_certain: true,
+            exceeds_inline_limit: false,
         }
     }
 }
@@ -325,6 +345,7 @@ impl From<ClientError> for Refused {
         );
         Self {
             is_certain,
+            exceeds_inline_limit: matches!(error, ClientError::Verdict(FsError::NotSupported)),
             error: match error {
                 ClientError::Verdict(FsError::FileTooLarge) => Error::TooManyParts,
                 error => error.into(),

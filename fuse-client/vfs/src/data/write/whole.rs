@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use heliofs_proto::limits::INLINE_BYTES_MAX;
 use heliofs_proto::v1;
 
 use super::upload::Uploader;
 use super::upload::uploaded;
 use crate::buffer::pieces::Frame;
 use crate::buffer::stored::Stored;
+use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 
 /// Bytes that lie in the bucket. Dropped without a command that names them, they are deleted again.
@@ -27,6 +29,60 @@ impl Placed {
     /// That command was refused, and will never take effect.
     pub fn refused(&self) {
         self.segment.refused();
+    }
+}
+
+/// Stands for a file that has no inode yet.
+const NEW_FILE: u64 = 0;
+
+/// The content of a new file, for a command that commits it inline.
+#[doc(hidden)]
+pub struct Inlined<'a> {
+    data: &'a Data,
+    extents: Vec<v1::Extent>,
+}
+
+impl std::fmt::Debug for Inlined<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} inline extents", self.extents.len())
+    }
+}
+
+impl Inlined<'_> {
+    /// The extents for the command, which are encrypted if the volume is.
+    pub fn extents(&self) -> Vec<v1::Extent> {
+        self.extents.clone()
+    }
+
+    /// The command has created the file `ino`, whose data this client will move to the bucket.
+    pub fn committed(self, ino: u64) {
+        self.data.mover.committed(ino, &self.extents);
+    }
+
+    /// The cluster has rejected the command for its limits on inline data.
+    pub fn rejected(self) {
+        self.data.mover.rejected(NEW_FILE);
+    }
+}
+
+impl Data {
+    pub(crate) fn inline_whole(&self, bytes: &Bytes) -> FsResult<Option<Inlined<'_>>> {
+        if self.mover.is_full(NEW_FILE) || !self.inline.admits(bytes.len() as u64) {
+            return Ok(None);
+        }
+        let (store, mut extents) = (self.store(), Vec::new());
+        for (index, block) in bytes.chunks(INLINE_BYTES_MAX).enumerate() {
+            extents.push(store.encrypt_inline(v1::Extent {
+                offset: (index * INLINE_BYTES_MAX) as u64,
+                length: block.len() as u64,
+                inline_bytes: bytes.slice_ref(block),
+                ..v1::Extent::default()
+            })?);
+        }
+        Ok(Some(Inlined {
+            data: self,
+            extents,
+        }))
     }
 }
 

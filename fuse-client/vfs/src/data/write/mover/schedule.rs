@@ -1,0 +1,236 @@
+//! Decides when a client's inline data moves; pure.
+//!
+//! The bytes that were written only start a round. The cluster then says how many of them are still
+//! live, and those decide. The gap between the two thresholds keeps such questions rare.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
+use heliofs_proto::limits::{INLINE_BYTES_MAX, INLINE_FILE_CHARGE_MAX, INLINE_VOLUME_CHARGE_MAX};
+use heliofs_proto::v1;
+
+/// Data moves at this age at the latest, so a slow writer costs one object in this time.
+pub(super) const MOVE_AT_AGE: Duration = Duration::from_secs(10);
+
+/// For one file. The rest of its limit takes the writes that arrive during the upload.
+const FILE_MOVE_AT: u64 = INLINE_FILE_CHARGE_MAX / 4;
+const FILE_ASK_AT: u64 = FILE_MOVE_AT * 3 / 2;
+const FILE_FULL_AT: u64 = INLINE_FILE_CHARGE_MAX - COMMAND_BYTES_MAX as u64;
+
+/// For all files. The volume's limit is shared with other clients.
+const TOTAL_MOVE_AT: u64 = INLINE_VOLUME_CHARGE_MAX / 16;
+const TOTAL_ASK_AT: u64 = TOTAL_MOVE_AT * 3 / 2;
+const TOTAL_FULL_AT: u64 = INLINE_VOLUME_CHARGE_MAX * 3 / 4;
+
+/// What this client has committed to one file and has not moved yet.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    /// The live bytes at the last round, plus the charges of later commits.
+    charge: u64,
+    since: Instant,
+    is_rejected: bool,
+}
+
+/// The files of one move, as they were when it began. Later commits stay pending.
+#[derive(Debug)]
+pub(super) struct Round {
+    files: BTreeMap<u64, Pending>,
+    began: Instant,
+    age: Duration,
+}
+
+impl Round {
+    pub(super) fn inos(&self) -> Vec<u64> {
+        self.files.keys().copied().collect()
+    }
+}
+
+/// See the module. Only one round may be under way.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    files: BTreeMap<u64, Pending>,
+    total: u64,
+}
+
+impl Schedule {
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    pub(super) fn is_full(&self, ino: u64) -> bool {
+        let is_full = |file: &Pending| file.is_rejected || file.charge > FILE_FULL_AT;
+        self.total > TOTAL_FULL_AT || self.files.get(&ino).is_some_and(is_full)
+    }
+
+    /// Notes a commit, and returns whether the mover must wake up.
+    pub(super) fn committed(&mut self, ino: u64, extents: &[v1::Extent], now: Instant) -> bool {
+        let charge: u64 = extents.iter().map(estimate).sum();
+        if charge == 0 {
+            return false;
+        }
+        self.total += charge;
+        let wakes = self.is_empty() || self.total >= TOTAL_ASK_AT;
+        let file = self.file(ino, now);
+        file.charge += charge;
+        wakes || file.charge >= FILE_ASK_AT
+    }
+
+    pub(super) fn rejected(&mut self, ino: u64, now: Instant) {
+        self.file(ino, now).is_rejected = true;
+    }
+
+    fn file(&mut self, ino: u64, now: Instant) -> &mut Pending {
+        self.files.entry(ino).or_insert(Pending {
+            charge: 0,
+            since: now,
+            is_rejected: false,
+        })
+    }
+
+    /// The files to ask the cluster about. One that is `age` old takes all others along, so that
+    /// they share segments.
+    pub(super) fn begin(&self, age: Duration, now: Instant) -> Round {
+        let is_due = |file: &Pending| file.is_rejected || file.since + age <= now;
+        let takes_all = self.total >= TOTAL_ASK_AT || self.files.values().any(is_due);
+        let files = self.files.iter();
+        let files = files.filter(|(_, file)| takes_all || file.charge >= FILE_ASK_AT);
+        Round {
+            files: files.map(|(ino, file)| (*ino, *file)).collect(),
+            began: now,
+            age,
+        }
+    }
+
+    /// Takes the cluster's response, and removes the files that can wait from it and from the round.
+    pub(super) fn choose(&mut self, round: &mut Round, live: &mut Vec<v1::InlineFile>) {
+        let bytes: BTreeMap<u64, u64> = live.iter().map(|it| (it.ino, it.bytes)).collect();
+        let mut takes_all = bytes.values().sum::<u64>() >= TOTAL_MOVE_AT;
+        for (ino, asked) in &mut round.files {
+            let charge = bytes.get(ino).copied().unwrap_or(0);
+            let file = self.file(*ino, round.began);
+            file.charge = file.charge - asked.charge + charge;
+            if file.charge == 0 {
+                // Now, because the round does not finish while the bucket is unavailable.
+                self.files.remove(ino);
+            }
+            self.total = self.total - asked.charge + charge;
+            asked.charge = charge;
+            takes_all |= asked.is_rejected || charge > 0 && asked.since + round.age <= round.began;
+        }
+        if !takes_all {
+            let files = &mut round.files;
+            files.retain(|_, file| file.charge == 0 || file.charge >= FILE_MOVE_AT);
+            live.retain(|file| files.contains_key(&file.ino));
+        }
+    }
+
+    /// Forgets what the round has moved.
+    pub(super) fn finish(&mut self, round: &Round) {
+        for (ino, moved) in &round.files {
+            self.total -= moved.charge;
+            if let Some(file) = self.files.remove(ino)
+                && file.charge > moved.charge
+            {
+                self.file(*ino, round.began).charge = file.charge - moved.charge;
+            }
+        }
+    }
+}
+
+/// How much a committed extent adds to what has to move.
+fn estimate(extent: &v1::Extent) -> u64 {
+    let small = INLINE_BYTES_MAX as u64;
+    if extent.is_inline() {
+        extent.inline_charge()
+    } else if extent.offset <= small && extent.offset + extent.length > small {
+        // An upload may have extended a small file, whose bytes are still inline.
+        extent.offset
+    } else {
+        0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(schedule: &mut Schedule, ino: u64, offset: u64, length: u64, now: Instant) {
+        let extent = v1::Extent {
+            offset,
+            length,
+            ..v1::Extent::default()
+        };
+        schedule.committed(ino, &[extent], now);
+    }
+
+    fn live(ino: u64, bytes: u64) -> v1::InlineFile {
+        v1::InlineFile {
+            ino,
+            bytes,
+            ..v1::InlineFile::default()
+        }
+    }
+
+    /// Runs a round, and returns the files that it moves.
+    fn moved(schedule: &mut Schedule, now: Instant, mut files: Vec<v1::InlineFile>) -> Vec<u64> {
+        let mut round = schedule.begin(MOVE_AT_AGE, now);
+        files.retain(|file| round.files.contains_key(&file.ino));
+        schedule.choose(&mut round, &mut files);
+        schedule.finish(&round);
+        files.iter().map(|file| file.ino).collect()
+    }
+
+    #[test]
+    fn a_small_file_has_nothing_to_move() {
+        let mut schedule = Schedule::default();
+        write(&mut schedule, 7, 0, 4096, Instant::now());
+        assert!(schedule.is_empty());
+    }
+
+    #[test]
+    fn overwritten_and_removed_data_causes_no_move() {
+        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        for journal in 100..1100 {
+            write(&mut schedule, journal, 4096, 20_000, now);
+            write(&mut schedule, 7, 4096, 20_000, now);
+            assert!(moved(&mut schedule, now, vec![live(7, 20_000)]).is_empty());
+            assert!(!schedule.is_full(7));
+        }
+        let later = now + MOVE_AT_AGE;
+        assert_eq!(moved(&mut schedule, later, vec![live(7, 20_000)]), [7]);
+        assert!(schedule.is_empty() && schedule.total == 0);
+    }
+
+    #[test]
+    fn many_small_files_move_early_and_together() {
+        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        for ino in 0..1000 {
+            write(&mut schedule, ino, 4096, 8000, now);
+        }
+        let files = (0..1000).map(|ino| live(ino, 8000)).collect();
+        assert_eq!(moved(&mut schedule, now, files).len(), 1000);
+    }
+
+    #[test]
+    fn a_commit_during_a_move_stays_pending() {
+        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        write(&mut schedule, 7, 5000, 100, now);
+        let mut round = schedule.begin(Duration::ZERO, now);
+        write(&mut schedule, 7, 5100, 30, now);
+        schedule.choose(&mut round, &mut vec![live(7, 5000)]);
+        schedule.finish(&round);
+        assert_eq!((schedule.files[&7].charge, schedule.total), (158, 158));
+    }
+
+    #[test]
+    fn a_rejected_or_nearly_full_file_uploads_until_it_has_moved() {
+        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        schedule.rejected(7, now);
+        write(&mut schedule, 8, 4096, FILE_FULL_AT, now);
+        assert!(schedule.is_full(7) && schedule.is_full(8) && !schedule.is_full(9));
+        let files = vec![live(7, 1), live(8, FILE_FULL_AT)];
+        assert_eq!(moved(&mut schedule, now, files), [7, 8]);
+        assert!(!schedule.is_full(7) && !schedule.is_full(8));
+    }
+}
