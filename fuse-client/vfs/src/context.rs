@@ -135,16 +135,20 @@ impl Context {
     }
 
     /// Attributes as this mount shows them: with uncommitted data, and with what was answered ahead.
-    pub(crate) fn show(&self, mut attr: v1::Attr) -> v1::Attr {
-        if let Some(ahead) = self.coherence.ahead.lock().known(attr.ino) {
-            attr = ahead;
+    pub(crate) fn show(&self, attr: v1::Attr) -> v1::Attr {
+        let known = || self.coherence.ahead.lock().known(attr.ino);
+        let mut shown = known().unwrap_or(attr);
+        if shown.kind() != v1::FileKind::File {
+            return shown;
         }
-        if attr.kind() == v1::FileKind::File
-            && let Some(inode) = self.coherence.inodes.get(attr.ino)
-        {
-            inode.lock().overlay(&mut attr);
+        if let Some(inode) = self.coherence.inodes.get(attr.ino) {
+            inode.lock().overlay(&mut shown);
         }
-        attr
+        if shown.size == 0 {
+            // A batch may have taken the file's first data out of the buffer between the two looks.
+            return known().unwrap_or(shown);
+        }
+        shown
     }
 
     /// [`Context::show`], with what it is as of. A commit of this mount may have come since: then its data is in no buffer any more,

@@ -18,10 +18,10 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use self::read::gather::Reader;
 use self::storage::Storage;
-use self::write::appends::Appender;
 use self::write::backlog::Backlog;
 use self::write::inline::InlinePolicy;
 use self::write::loss::LossLog;
+use self::write::mover::Mover;
 use self::write::reserve::Reservations;
 use self::write::stage::Stager;
 use self::write::upload::Uploader;
@@ -45,7 +45,7 @@ pub(crate) struct Data {
     pub(crate) uploader: Arc<Uploader>,
     pub(crate) stager: Arc<Stager>,
     pub(crate) reservations: Arc<Reservations>,
-    pub(crate) appender: Arc<Appender>,
+    pub(crate) mover: Arc<Mover>,
     pub(crate) loss_log: Arc<LossLog>,
     /// Inodes with uncommitted data.
     pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
@@ -77,7 +77,7 @@ impl Data {
             outbox: outbox.clone(),
             stager: Stager::new(cx, &storage, &inline, &reader),
             reservations: Reservations::new(cx, outbox, &inline),
-            appender: Appender::new(cx, &storage, &inline, &uploader),
+            mover: Mover::new(cx, &storage, &uploader),
             loss_log: LossLog::new(cx, &storage),
             storage,
             inline,

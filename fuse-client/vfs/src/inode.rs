@@ -37,8 +37,6 @@ pub struct Inode {
     pub staging: tokio::sync::Mutex<()>,
     /// It may have a name outside the one parent that its record names, because of a hard link.
     pub(crate) is_linked: AtomicBool,
-    /// A sync has found uncommitted data since the file was opened.
-    pub(crate) was_synced: AtomicBool,
     /// Locked after `state`, never before.
     pub(crate) promise: Mutex<Promise>,
     /// It is set while data is neither committed nor staged, and changes only under the lock of `state`.
@@ -191,7 +189,6 @@ impl Inode {
             changing: tokio::sync::Mutex::new(()),
             staging: tokio::sync::Mutex::new(()),
             is_linked: AtomicBool::default(),
-            was_synced: AtomicBool::default(),
             promise: Mutex::default(),
             unsynced: Mutex::default(),
             budget,
@@ -375,7 +372,12 @@ impl InodeState {
             return;
         }
         attr.size = attr.size.max(self.pieces.end());
-        attr.allocated = attr.allocated.saturating_add(self.pieces.bytes());
+        attr.allocated = if self.batches.queued.is_some() {
+            // The file has no other content, and `attr` may count these bytes already.
+            self.pieces.bytes()
+        } else {
+            attr.allocated.saturating_add(self.pieces.bytes())
+        };
         if let Some(mtime) = self.mtime {
             attr.mtime = mtime;
             attr.ctime = attr.ctime.max(mtime);

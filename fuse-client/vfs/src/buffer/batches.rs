@@ -22,7 +22,7 @@ pub(crate) type Awaited = watch::Receiver<Option<Arc<Uploaded>>>;
 pub enum Upload {
     /// Into a segment.
     Segment(Awaited),
-    /// Into the metadata, since the file is small: nothing to upload.
+    /// Into the metadata, since they are few: nothing to upload.
     Inline(Arc<Vec<Frame>>),
 }
 
@@ -43,11 +43,23 @@ struct Batch {
     pieces: Vec<SentPiece>,
 }
 
+/// A commit that was given to the queue of deferred operations. No other commit of the file may
+/// begin before it has its outcome.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueuedCommit {
+    /// It has the batches up to this one.
+    pub(crate) last: u64,
+    /// How many early closes it covers.
+    pub(crate) closes: u64,
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Batches {
     sealed: BTreeMap<u64, Batch>,
     last: u64,
+    /// It stays after a rejection, until the next flush.
+    pub(crate) queued: Option<QueuedCommit>,
 }
 
 impl Batches {
@@ -65,6 +77,13 @@ impl Batches {
     /// `pieces` are sealed as batch `number`.
     pub fn seal(&mut self, number: u64, pieces: Vec<SentPiece>, upload: Upload) {
         self.sealed.insert(number, Batch { upload, pieces });
+    }
+
+    /// Whether no batch goes into a segment.
+    pub(crate) fn are_inline(&self) -> bool {
+        self.sealed
+            .values()
+            .all(|batch| matches!(batch.upload, Upload::Inline(_)))
     }
 
     /// The last of the batches that can be committed without waiting, and how many these are.
@@ -132,6 +151,7 @@ impl Batches {
     /// None can be committed, or is to be.
     pub fn clear(&mut self) {
         self.sealed.clear();
+        self.queued = None;
     }
 
     /// The file was cut off at `size`. Uploads of which nothing is left are of no use: nothing will name them.

@@ -105,6 +105,7 @@ pub(crate) fn describe(change: &v1::Change) -> (u64, String) {
             (op.parent, format!("rename `{old}` to `{new}`"))
         }
         Some(Op::SetAttr(op)) => (op.ino, "change attributes".to_owned()),
+        Some(Op::Commit(op)) => (op.ino, "commit data".to_owned()),
         None => (Ino::ROOT.0, "nothing".to_owned()),
     }
 }

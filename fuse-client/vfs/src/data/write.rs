@@ -8,14 +8,14 @@
 //! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
 //! - `closed`: takes over the closed data of a crashed worker
 //! - [`stored`]: segments that no commit has named yet
-//! - [`inline`]: which files are stored in the metadata; `appends`: which synced writes are, for a while
+//! - [`inline`]: which data is committed in the metadata; `mover`: moves it to the bucket later
+//! - `promise`: acknowledges dirty data before its commit; `queued`: commits it in a batch
 //! - `loss`: counts, logs and saves data that cannot be committed
 //! - `at_end`: keeps appends at the end of a file that other clients change
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order
 //! - [`flusher`]: what flushes by age and under pressure
 
-pub(crate) mod appends;
 pub(crate) mod at_end;
 pub(crate) mod backlog;
 pub(crate) mod closed;
@@ -24,7 +24,10 @@ pub mod flush;
 pub mod flusher;
 pub mod inline;
 pub(crate) mod loss;
+pub(crate) mod mover;
 pub mod pack;
+mod promise;
+mod queued;
 mod rate;
 mod rejected;
 pub(crate) mod reserve;

@@ -6,7 +6,7 @@
 //!
 //! Pure but for the clock that is handed in: sending, waiting and giving leases back are the outbox's matter.
 //!
-//! An inode in here has exactly one name, in a leased directory (or is a leased directory). Its attributes are known here
+//! An inode in here has all its names in one leased directory (or is a leased directory). Its attributes are known here
 //! ([`Node::attr`]) until something is proposed about it in the usual way; from then on they are asked for in the usual way.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -62,6 +62,7 @@ struct Directory {
     /// Others may have used it before it was leased.
     was_shared: bool,
     terms: v1::Terms,
+    listing: holding::Listing,
 }
 
 #[derive(Debug)]
@@ -101,6 +102,8 @@ pub struct State {
     limits: terms::Limits,
     /// The number of the newest operation that removes a name.
     last_removal: u64,
+    /// The newest deferred link, and its number.
+    last_link: Option<(u64, v1::Link)>,
     /// The cluster's lease on the fence marker is about to end, so nothing may be deferred.
     pub(crate) is_fenced: bool,
     /// A batch is being retried because the volume is read-only.
@@ -417,6 +420,11 @@ impl State {
         self.saw(at);
         let (mut known, mut made) = (Vec::new(), Vec::new());
         for queued in changes {
+            if let Some(commit) = queued.commit()
+                && let Some(attr) = self.attr_mut(commit.ino)
+            {
+                attr.data_seq = at.seq;
+            }
             if let Some(Op::Create(create)) = &queued.change.op {
                 if let Some(attr) = self.attr_mut(create.ino) {
                     attr.data_seq = at.seq;
@@ -518,12 +526,19 @@ impl State {
         self.nodes.get(&ino)?.attr
     }
 
+    /// Whether a deferred link has given the file a second name.
+    fn has_two_names(&self, ino: u64) -> bool {
+        self.known(ino)
+            .is_some_and(|attr| attr.kind() == FileKind::File && attr.nlink > 1)
+    }
+
     /// Whether only this mount can know the file, and the server has it; with its attributes, unless they are asked for in the usual
     /// way.
     pub fn unseen(&self, ino: u64) -> Option<Option<v1::Attr>> {
         let node = self.nodes.get(&ino)?;
         let is_made = |attr: v1::Attr| attr.kind() == FileKind::File && attr.data_seq != 0;
-        let is_covered = !self.is_frozen() && self.is_leased(node.parent);
+        let is_covered =
+            !self.is_frozen() && self.is_leased(node.parent) && !self.has_two_names(ino);
         (is_covered && node.attr.is_none_or(is_made)).then_some(node.attr)
     }
 
@@ -558,7 +573,10 @@ impl State {
     /// Something is proposed about these in the usual way: from here on their attributes are asked for in the usual way.
     pub fn ask_about(&mut self, inos: &[u64]) {
         for ino in inos {
-            if !self.directories.contains_key(ino)
+            if self.has_two_names(*ino) {
+                // Without its attributes, it would pass for a file with one name.
+                self.nodes.remove(ino);
+            } else if !self.directories.contains_key(ino)
                 && let Some(node) = self.nodes.get_mut(ino)
             {
                 node.attr = None;
@@ -601,7 +619,7 @@ pub(crate) fn new_name(change: &v1::Change) -> Option<(u64, Bytes)> {
         Op::Create(op) => Some((op.parent, op.name.clone())),
         Op::Link(op) => Some((op.parent, op.name.clone())),
         Op::Rename(op) => Some((op.new_parent, op.new_name.clone())),
-        Op::Unlink(_) | Op::SetAttr(_) => None,
+        Op::Unlink(_) | Op::SetAttr(_) | Op::Commit(_) => None,
     }
 }
 
@@ -613,7 +631,7 @@ impl Queued {
             Some(Op::Link(op)) => [op.parent, 0],
             Some(Op::Unlink(op)) => [op.parent, 0],
             Some(Op::Rename(op)) => [op.parent, op.new_parent],
-            Some(Op::SetAttr(_)) | None => [0, 0],
+            Some(Op::SetAttr(_) | Op::Commit(_)) | None => [0, 0],
         };
         parents.into_iter().filter(|ino| *ino != 0)
     }
@@ -626,6 +644,14 @@ impl Queued {
     /// The name that it creates.
     pub(crate) fn new_name(&self) -> Option<(u64, Bytes)> {
         new_name(&self.change)
+    }
+
+    /// The data that it commits.
+    pub(crate) fn commit(&self) -> Option<&v1::FileCommit> {
+        match &self.change.op {
+            Some(Op::Commit(commit)) => Some(commit),
+            _ => None,
+        }
     }
 
     /// What loses its name.

@@ -33,8 +33,8 @@ const MOUNT_AT: usize = 1;
 const LIVE_AT: usize = 2;
 const RING_AT: usize = 3;
 
-/// A full queue of the longest symbolic links takes 2.6 MiB, and a rejection writes it a second
-/// time. This is a power of two, so positions may wrap around.
+/// A full queue of the longest symbolic links takes 2.6 MiB, commits add at most 1 MiB, and a
+/// rejection writes all that a second time. This is a power of two, so positions may wrap around.
 const RING_WORDS: u32 = 1 << 20;
 
 /// One of the fields is set.

@@ -9,14 +9,18 @@
 //! | barrier of a read or a sync | deferred operations that it has to observe |
 //!
 //! The cluster therefore has a prefix of the namespace operations, while commits of different files
-//! are pipelined. Dependencies only point backwards, and data enters the queue after its upload, so
-//! the queue waits for nothing but the cluster. [`super::rejection`] says what a rejection cancels.
+//! are pipelined. Dependencies only point backwards, and data enters the queue inline or after its
+//! upload, so the queue waits for nothing but the cluster. A deferred commit counts as a namespace
+//! operation. [`super::rejection`] says what a rejection cancels.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
+use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use heliofs_proto::v1;
+use prost::Message;
 
 use super::log::{Backlog, Log, Operation, SentBatch};
 use crate::journal::{Kind, Mark, Marks};
@@ -24,6 +28,9 @@ use crate::ledger::LostName;
 
 #[cfg(test)]
 mod tests;
+
+/// The encoded size of all deferred commits, beyond which programs wait. The [`Log`] must hold them.
+const COMMIT_BYTES_MAX: usize = 1 << 20;
 
 /// A change that was answered.
 #[derive(Clone, Debug)]
@@ -103,6 +110,8 @@ pub(crate) struct Queue {
     pub(crate) marks: Marks,
     /// The newest commit of each file.
     committing: HashMap<u64, u64>,
+    /// The encoded size of each file's deferred commit. A file has at most one.
+    deferred_commits: HashMap<u64, usize>,
     /// An operation enters it before the crash journal, and leaves it afterwards.
     pub(super) log: Log,
     /// The operations up to this number are those of a crashed worker.
@@ -200,6 +209,14 @@ impl Queue {
         for ino in queued.all_inos() {
             self.marks.set(Kind::Operation, ino);
         }
+        if let Some(commit) = queued.commit() {
+            self.deferred_commits
+                .insert(commit.ino, commit.encoded_len());
+            if self.commit_bytes() >= COMMAND_BYTES_MAX {
+                // A batch is full, so there is nothing to gather.
+                self.awaited = number;
+            }
+        }
         let name = queued.new_name();
         let name = name.map(|(parent, name)| LostName::of(parent, &name));
         let replaced = name.and(queued.unnamed());
@@ -215,6 +232,20 @@ impl Queue {
         self.entries.insert(number, entry);
         self.unsent += 1;
         self.since.get_or_insert(now);
+    }
+
+    /// The encoded size of the deferred commits.
+    pub(crate) fn commit_bytes(&self) -> usize {
+        self.deferred_commits.values().sum()
+    }
+
+    pub(super) fn has_room_for(&self, commit: &v1::FileCommit) -> bool {
+        self.commit_bytes() + commit.encoded_len() <= COMMIT_BYTES_MAX
+    }
+
+    /// Whether a deferred commit of this file has no outcome yet.
+    pub(crate) fn has_commit(&self, ino: u64) -> bool {
+        self.deferred_commits.contains_key(&ino)
     }
 
     /// Appends a request and returns its number. It stays until [`Queue::finish`].
@@ -247,6 +278,16 @@ impl Queue {
         number
     }
 
+    /// Whether an operation that is not deferred, or a commit, is under way for the inode.
+    pub(crate) fn has_request_on(&self, ino: u64) -> bool {
+        self.entries.values().any(|entry| match &entry.work {
+            Work::Request(Request::Operation { inos, .. } | Request::Commit(inos)) => {
+                inos.contains(&ino)
+            }
+            _ => false,
+        })
+    }
+
     fn commits_of(&self, inos: &[u64]) -> Vec<u64> {
         let commits = inos.iter().filter_map(|ino| self.committing.get(ino));
         commits.copied().collect()
@@ -274,6 +315,9 @@ impl Queue {
         };
         match self.entries.remove(&number).map(|entry| entry.work) {
             Some(Work::Deferred(queued)) => {
+                if let Some(commit) = queued.commit() {
+                    self.deferred_commits.remove(&commit.ino);
+                }
                 for ino in queued.all_inos() {
                     unindex(&mut self.pending, ino);
                     if !self.pending.contains_key(&ino) {
@@ -349,7 +393,16 @@ impl Queue {
     /// Returns the next batch. Its entries stay in the queue until they have an outcome.
     pub(crate) fn take(&mut self, count: usize, now: Instant) -> Vec<Queued> {
         let count = self.inherited_batch.map_or(count, |it| it.count as usize);
-        let batch: Vec<Queued> = self.sendable().take(count).cloned().collect();
+        let (mut extents, mut bytes) = (0, 0);
+        // Each commit fits into a batch by itself.
+        let fitting = self.sendable().take(count).take_while(|queued| {
+            for extent in queued.commit().into_iter().flat_map(|it| &it.extents) {
+                extents += 1;
+                bytes += extent.length as usize;
+            }
+            extents <= COMMIT_EXTENTS_MAX && bytes <= COMMAND_BYTES_MAX
+        });
+        let batch: Vec<Queued> = fitting.cloned().collect();
         self.sent = batch.last().map_or(self.sent, |last| last.number);
         self.unsent -= batch.len();
         self.since = (self.unsent > 0).then_some(now);
@@ -401,6 +454,9 @@ impl Queue {
             }
             Work::Request(_) => true,
         });
+        for commit in lost.iter().filter_map(Queued::commit) {
+            self.deferred_commits.remove(&commit.ino);
+        }
         self.marks.retain(|ino| self.pending.contains_key(&ino));
         self.rewrite_log();
         lost

@@ -4,9 +4,9 @@
 //! would hit the wrong inode. The mount cancels only those that cannot succeed or must not:
 //!
 //! - operations on an inode that was never created, or in such a directory;
-//! - a rename that would publish something incomplete: an inode that has lost an operation, or a
-//!   directory below which a name is missing;
-//! - the removal of a file that may be the source of a lost copy.
+//! - a rename or link that would publish something incomplete: an inode that has lost an operation
+//!   or its commit, or a directory below which a name is missing;
+//! - the removal of a file that may be the source of a lost copy or link.
 
 use std::collections::HashSet;
 
@@ -60,7 +60,7 @@ pub(crate) fn reject(
             {
                 true
             }
-            Some(Op::Rename(_)) => incomplete.contains(&ino),
+            Some(Op::Rename(_) | Op::Link(_)) => incomplete.contains(&ino),
             Some(Op::Unlink(_)) => ledger.report_source(ino),
             _ => false,
         };
@@ -82,6 +82,10 @@ pub(crate) fn reject(
         } else if ledger.has(ino, Flag::Uncreated) {
             ledger.not_created(ino, (parent, name));
         } else {
+            if let Some(Op::Link(_)) = &queued.change.op {
+                // Its first name is the only one after all, and programs remove that next.
+                ledger.opened(ino);
+            }
             ledger.copy_lost(parent);
         }
         if merged.is_none_or(|(loser, _)| loser != ino) {
@@ -134,7 +138,7 @@ fn reparent(queued: &mut Queued, from: u64, to: u64) {
         Some(Op::Link(op)) => vec![&mut op.parent],
         Some(Op::Unlink(op)) => vec![&mut op.parent],
         Some(Op::Rename(op)) => vec![&mut op.parent, &mut op.new_parent],
-        Some(Op::SetAttr(_)) | None => Vec::new(),
+        Some(Op::SetAttr(_) | Op::Commit(_)) | None => Vec::new(),
     };
     for parent in parents.into_iter().filter(|parent| **parent == from) {
         *parent = to;

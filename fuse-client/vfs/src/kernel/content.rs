@@ -234,12 +234,16 @@ impl Kernel {
         if Bug::EarlyAnswers.is_planted() {
             return Ok(());
         }
+        let is_pending = self.cx.coherence.ahead.lock().is_pending(file.inode.ino);
+        if is_pending && !self.data.storage.stages() {
+            // The data shares the round of the file's creation. Otherwise it is flushed below.
+            self.data.queue_commit(&file.inode).await?;
+        }
         self.outbox.settled_all(Some(file.inode.ino)).await?;
         if self.stage_reserved(&file.inode).await? {
             // With a lock its data is lost, and then nothing is left to be staged.
             return file.lost_lock().map_or(Ok(()), Err);
         }
-        self.data.appender.seal_small_sync(&file.inode);
         loop {
             let session = self.cx.session();
             let mut flushed = self.data.flush(&file.inode).await;

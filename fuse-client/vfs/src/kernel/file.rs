@@ -404,7 +404,7 @@ impl Kernel {
             !state.pieces.is_empty() && !inode.is_rejected(&state)
         };
         if unsafe_data
-            && !self.may_defer(inode)
+            && !self.data.may_defer(inode)
             && let Err(error) = self.sync(&file).await
         {
             // It stays buffered, the flusher tries again, and the open at the server stays with it.

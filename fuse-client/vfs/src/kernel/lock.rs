@@ -378,7 +378,7 @@ impl Kernel {
             let state = inode.lock();
             !state.pieces.is_empty() && state.writer.is_none()
         };
-        if is_only_mapped && self.may_defer(inode) {
+        if is_only_mapped && self.data.may_defer(inode) {
             return flushed;
         }
         self.sync(file).await.and(flushed)

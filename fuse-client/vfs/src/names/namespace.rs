@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::NAME_BYTES_MAX;
+use heliofs_proto::limits::{CORE_LEVEL_SMALL_DATA, NAME_BYTES_MAX};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind};
 use meta_client::ClientError;
@@ -243,6 +243,9 @@ impl Names {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
         self.outbox.hold_to_defer(&[parent]).await;
+        if directory {
+            self.outbox.hold_to_remove(parent, &name).await;
+        }
         let gone = self.outbox.ahead(|ahead| {
             self.loses_name(ahead, parent, &name);
             ahead.unlink((parent, &name), directory, (caller, self.cx.clock.now()))
@@ -294,20 +297,27 @@ impl Names {
         directories.dedup();
         self.outbox.hold_to_defer(&directories).await;
         let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
-        self.commit_named(from).await?;
-        if exchange {
-            self.commit_named(to).await?;
+        let queued = self.commit_named(from).await?;
+        if exchange && let Some(ino) = self.commit_named(to).await? {
+            self.commit_file(ino).await?;
         }
         // The upload runs to its end, which may be long after the caller was killed.
         cancel::check()?;
         let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
         let plan = |ahead: &mut State| {
+            if queued.is_some_and(|ino| ahead.ledger.get(ino).is_some()) {
+                // Its commit may have been rejected already.
+                return Plan::Usual;
+            }
             self.loses_name(ahead, new_parent, &new_name);
             let by = (caller, self.cx.clock.now());
             ahead.rename((parent, &name), (new_parent, &new_name), no_replace, by)
         };
         if !exchange && let Some((moved, _)) = self.outbox.ahead(plan).await? {
             return moved.map(|_| told());
+        }
+        if let Some(ino) = queued {
+            self.commit_file(ino).await?;
         }
         let op = Op::Rename(v1::Rename {
             parent,
@@ -363,11 +373,15 @@ impl Names {
         if let Some(inode) = self.cx.coherence.inodes.get(ino) {
             inode.is_linked.store(true, Ordering::Relaxed);
         }
-        let op = Op::Link(v1::Link {
+        let link = v1::Link {
             ino,
             parent,
             name: name.clone(),
-        });
+        };
+        if let Some(entry) = self.defer_link(&link, caller).await? {
+            return Ok(entry);
+        }
+        let op = Op::Link(link);
         // The delegation of the file's directory has been returned by then, so no later close can
         // rely on it. It would not protect readers who use the new name.
         let changed = self
@@ -376,6 +390,28 @@ impl Names {
             .await?;
         self.named(&changed, parent, &name, ino);
         changed.entry(&self.cx)
+    }
+
+    /// Returns `None` if the link has to wait for the cluster.
+    async fn defer_link(&self, link: &v1::Link, caller: Caller) -> FsResult<Option<Entry>> {
+        self.cx.writable()?;
+        let is_accepted = self
+            .cx
+            .coherence
+            .ahead
+            .lock()
+            .accepts_link(link.ino, link.parent);
+        if !is_accepted || !self.data.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) {
+            return Ok(None);
+        }
+        self.queue_or_commit_file(link.ino).await?;
+        cancel::check()?;
+        let generation = self.cx.generation();
+        let plan = |ahead: &mut State| ahead.link(link, (caller, self.cx.clock.now()));
+        let Some((linked, at)) = self.outbox.ahead(plan).await? else {
+            return Ok(None);
+        };
+        Ok(Some(self.cx.entry(linked?, at, generation)))
     }
 
     pub(crate) async fn read_link(self: &Arc<Self>, ino: u64) -> FsResult<Bytes> {

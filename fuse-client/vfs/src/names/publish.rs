@@ -37,21 +37,34 @@ impl Names {
         }
     }
 
+    /// Like [`Self::commit_file`], but only queues the commit if it can, and then returns true. A
+    /// rejection cancels the deferred operations behind it, and is in the ledger for later ones.
+    pub(super) async fn queue_or_commit_file(&self, ino: u64) -> FsResult<bool> {
+        if let Some(inode) = self.cx.coherence.inodes.get(ino)
+            && self.data.queue_commit(&inode).await?
+        {
+            return Ok(true);
+        }
+        self.commit_file(ino).await.map(|()| false)
+    }
+
     /// Commits what a rename of this name would publish: a file, or the files below a directory.
-    /// The leader does the same for files that other mounts have written there.
+    /// The leader does the same for files that other mounts have written there. Returns the file
+    /// if its commit is only queued; see [`Self::queue_or_commit_file`].
     pub(super) async fn commit_named(
         self: &Arc<Self>,
         (parent, name): (u64, &[u8]),
-    ) -> FsResult<()> {
+    ) -> FsResult<Option<u64>> {
         let is_clean = self.data.dirty.lock().is_empty();
         if is_clean && self.cx.coherence.ledger.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let Looked::Found(found) = self.lookup(parent, name).await? else {
-            return Ok(());
+            return Ok(None);
         };
         if found.attr.kind() != FileKind::Directory {
-            return self.commit_file(found.attr.ino).await;
+            let is_queued = self.queue_or_commit_file(found.attr.ino).await?;
+            return Ok(is_queued.then_some(found.attr.ino));
         }
         let tree = Scope::Tree(found.attr.ino);
         let (names, mut files) = (self.clone(), self.dirty_files(tree).await?);
@@ -66,7 +79,7 @@ impl Names {
         // A program that tries again must not publish what is left of a damaged file.
         let damaged = self.cx.coherence.ledger.with(Flag::Publish);
         if self.select(tree, damaged).await?.is_empty() {
-            Ok(())
+            Ok(None)
         } else {
             Err(Errno::IO)
         }

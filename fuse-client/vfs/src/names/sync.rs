@@ -192,6 +192,7 @@ impl Names {
 
     /// Uploads and commits all of these files, and returns the first error.
     pub(super) async fn commit_files(&self, files: Vec<Arc<Inode>>) -> FsResult<()> {
+        self.data.seal_all_awaited(&files);
         let sized = files.into_iter().map(|inode| {
             let bytes = inode.lock().pieces.bytes();
             (inode, bytes)

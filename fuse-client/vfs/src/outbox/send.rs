@@ -34,6 +34,8 @@ const READ_ONLY_PAUSE: Duration = Duration::from_millis(250);
 
 /// What the data path has to know about a file after a deferred operation.
 pub(crate) enum Fate<'a> {
+    /// Its data was committed at this position.
+    Committed(&'a v1::FileCommit, Position),
     /// It has lost its last name.
     Orphaned(u64),
     /// It may have moved to the trash.
@@ -187,6 +189,10 @@ impl Outbox {
         self.cx.metrics.ahead_batches.inc();
         let (done, refused) = changes.split_at((reply.applied as usize).min(changes.len()));
         self.forget_changed(done, at);
+        // Before they leave the queue, because a flush takes data that is left then for rejected.
+        for commit in done.iter().filter_map(Queued::commit) {
+            notify(Fate::Committed(commit, at));
+        }
         self.cx.forget_told(&reply);
         let known = {
             let mut state = self.cx.coherence.ahead.lock();
@@ -202,7 +208,8 @@ impl Outbox {
         let cache = &self.cx.coherence.cache;
         for attr in &known {
             cache.put_attr(generation, attr, at);
-            if attr.kind() == v1::FileKind::File {
+            let is_made_here = self.cx.coherence.ahead.lock().is_made_here(attr.ino);
+            if attr.kind() == v1::FileKind::File && is_made_here {
                 cache.keep_pages(attr.ino, attr.data_seq);
             }
         }
@@ -333,7 +340,7 @@ impl Outbox {
                 Some(change::Op::Link(op)) => Some(op.name),
                 Some(change::Op::Unlink(op)) => Some(op.name),
                 Some(change::Op::Rename(op)) => Some(op.name),
-                Some(change::Op::SetAttr(_)) | None => None,
+                Some(change::Op::SetAttr(_) | change::Op::Commit(_)) | None => None,
             };
             self.cx.log_of(ino, move |path| {
                 let path = match name.filter(|_| path.starts_with('/')) {

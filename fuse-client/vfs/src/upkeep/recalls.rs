@@ -178,6 +178,7 @@ impl Upkeep {
 
     /// It goes on when nobody waits any more: broken off, a commit would have no answer here.
     pub(super) fn flush_apart(&self, inodes: Vec<Arc<Inode>>) -> JoinHandle<Vec<FsResult<()>>> {
+        self.data.seal_all_awaited(&inodes);
         let data = self.data.clone();
         let flush = async move { data.flush_many(&inodes).await };
         self.cx.runtime.spawn(flush)

@@ -71,6 +71,16 @@ impl Backlog {
         outcome
     }
 
+    /// The buffered bytes that may need an upload. Those of queued commits do not.
+    fn bytes(&self) -> u64 {
+        let queued = self.cx.coherence.ahead.lock().queue.commit_bytes();
+        self.cx
+            .coherence
+            .budget
+            .used()
+            .saturating_sub(queued as u64)
+    }
+
     fn uploads_in_time(&self, bytes: u64) -> bool {
         let now = Instant::now();
         let throttled = *self.throttled_until.lock() - now;
@@ -91,15 +101,14 @@ impl Backlog {
         if is_inline || self.storage.stages() {
             return true;
         }
-        let budget = &self.cx.coherence.budget;
         let sampled = self.sampled.notified();
-        if !self.uploads_in_time(budget.used()) {
+        if !self.uploads_in_time(self.bytes()) {
             // The estimate grows only with the uploads, so a burst outruns it at first.
             let expects_sample = self.hurry() || self.rate.lock().is_busy();
             if !expects_sample
                 || bytes >= self.cx.options.segment_bytes
                 || tokio::time::timeout(SAMPLE_WAIT, sampled).await.is_err()
-                || !self.uploads_in_time(budget.used())
+                || !self.uploads_in_time(self.bytes())
             {
                 return false;
             }
@@ -113,7 +122,7 @@ impl Backlog {
 
     /// Uploads begin at half of the allowance, so that a steady writer never has to wait.
     pub(super) fn is_backlog_long(&self) -> bool {
-        !self.uploads_in_time(self.cx.coherence.budget.used() * 2)
+        !self.uploads_in_time(self.bytes() * 2)
     }
 
     /// Starts the flush of closed files. Returns whether any were closed since the last time.

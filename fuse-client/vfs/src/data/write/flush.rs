@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
 use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
 use heliofs_proto::v1;
 use meta_client::ClientError;
@@ -24,15 +25,12 @@ use crate::buffer::tail::{End, Shift};
 use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
-use crate::inode::Inode;
+use crate::inode::{Inode, InodeState};
 use crate::meta_cache::Generation;
 use crate::staging::StagedRecord;
 
 /// Times that a flush uploads again because its segment ids were closed.
 const FENCED_MAX: usize = 3;
-
-/// Inline data in one commit, bytes: as much as others gladly wait behind.
-const COMMIT_INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// One file's share of a commit.
 struct FilePart<'a> {
@@ -86,17 +84,23 @@ impl<'a> Group<'a> {
         // A file that is rejected beside others that are accepted loses its uploads.
         let shares = |inode: &Inode| !inode.lock().pieces.tail.is_contended;
         self.extents + extents <= COMMIT_EXTENTS_MAX
-            && self.inline_bytes + inline_bytes <= COMMIT_INLINE_BYTES_MAX
+            && self.inline_bytes + inline_bytes <= COMMAND_BYTES_MAX
             && (joins || self.files.len() < COMMIT_FILES_MAX && shares(inode) && shares(last.inode))
     }
 
-    fn add(&mut self, inode: &'a Arc<Inode>, number: u64, placed: &Placed, part: &[SentPiece]) {
+    fn add(
+        &mut self,
+        inode: &'a Arc<Inode>,
+        number: u64,
+        placed: &Placed,
+        part: &[SentPiece],
+        extents: Vec<v1::Extent>,
+    ) {
         if let Placed::Segment(segment, _) = placed
             && !self.segments.iter().any(|known| known.id == segment.id())
         {
             self.segments.push(segment.name());
         }
-        let extents: Vec<_> = part.iter().map(|piece| placed.extent(piece)).collect();
         self.extents += extents.len();
         self.inline_bytes += placed.inline_bytes(part);
         match self.files.last_mut() {
@@ -115,7 +119,7 @@ impl<'a> Group<'a> {
 }
 
 /// Where a batch's frames ended up.
-enum Placed {
+pub(super) enum Placed {
     /// For each frame its number and [`Frame::lead`].
     Segment(Arc<Stored>, Vec<(blockstore::FrameNumber, u32)>),
     Inline(Arc<Vec<Frame>>),
@@ -148,6 +152,19 @@ impl Placed {
     }
 }
 
+/// One file's commit that has taken effect.
+#[derive(Clone, Copy)]
+pub(super) struct Applied<'a> {
+    pub(super) extents: &'a [v1::Extent],
+    /// The same bytes in the buffer, by batch.
+    pub(super) batches: &'a [(u64, Vec<SentPiece>)],
+    /// The file's size and `data_seq` afterwards.
+    pub(super) attr: &'a v1::Attr,
+    pub(super) at: Position,
+    /// See [`InodeState::moved`].
+    pub(super) current: bool,
+}
+
 /// A file that is committed together with others, and what became of it.
 struct Flushed<'a> {
     inode: &'a Arc<Inode>,
@@ -176,6 +193,7 @@ impl<'a> Flushed<'a> {
 }
 
 impl Data {
+    /// Commits a file's data for a caller who waits, so small data goes inline.
     pub(crate) async fn flush(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
         let nothing_left = {
             let state = inode.lock();
@@ -194,7 +212,7 @@ impl Data {
     }
 
     /// As [`Self::flush`] for several files, which share segments and commits. Outcomes in the order of `inodes`, in which
-    /// nobody comes twice.
+    /// nobody comes twice. It uploads what [`Self::seal_all_awaited`] has not sealed.
     pub(crate) async fn flush_many(self: &Arc<Self>, inodes: &[Arc<Inode>]) -> Vec<FsResult<()>> {
         // In the order of their numbers, as everybody takes several.
         let mut order: Vec<&Arc<Inode>> = inodes.iter().collect();
@@ -203,7 +221,7 @@ impl Data {
         for inode in order {
             changing.push(inode.changing.lock().await);
         }
-        let flushed = self.flush_all_locked(inodes).await;
+        let flushed = self.flush_all_locked(inodes, false).await;
         drop(changing);
         for inode in inodes {
             self.settle(inode);
@@ -213,13 +231,19 @@ impl Data {
 
     /// As [`Self::flush`], for a caller that holds `changing`, and that calls [`Self::settle`] when it has let go.
     pub(crate) async fn flush_locked(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
-        let flushed = self.flush_all_locked(std::slice::from_ref(inode)).await;
+        let flushed = self
+            .flush_all_locked(std::slice::from_ref(inode), true)
+            .await;
         flushed.into_iter().next().unwrap_or(Ok(()))
     }
 
-    async fn flush_all_locked(self: &Arc<Self>, inodes: &[Arc<Inode>]) -> Vec<FsResult<()>> {
+    async fn flush_all_locked(
+        self: &Arc<Self>,
+        inodes: &[Arc<Inode>],
+        may_inline: bool,
+    ) -> Vec<FsResult<()>> {
         let mut outcomes: Vec<Option<FsResult<()>>> = vec![None; inodes.len()];
-        for _ in 0..FENCED_MAX {
+        for attempt in 0..FENCED_MAX {
             let (mut under_way, mut places) = (Vec::new(), Vec::new());
             for (place, inode) in inodes.iter().enumerate() {
                 if outcomes[place].is_some() {
@@ -229,6 +253,10 @@ impl Data {
                 if let Some(lost) = state.lost() {
                     outcomes[place] = Some(Err(lost));
                     continue;
+                }
+                // The cluster may have rejected the first attempt for its limits on inline data.
+                if may_inline && attempt == 0 {
+                    self.seal_awaited(inode.ino, &mut state);
                 }
                 self.seal(inode, &mut state, false);
                 places.push(place);
@@ -309,12 +337,55 @@ impl Data {
         one.outcome
     }
 
+    /// Waits for the files' commits in the queue. The data of a rejected one is still sealed, so
+    /// this flush proposes it again and handles the verdict.
+    async fn wait_for_queued(&self, files: &mut [Flushed<'_>]) {
+        let mut inos = Vec::new();
+        for file in files.iter() {
+            if file.inode.lock().batches.queued.is_some() {
+                inos.push(file.inode.ino);
+            }
+        }
+        if inos.is_empty() {
+            return;
+        }
+        let settled = self.outbox.settled(&inos).await;
+        for file in files.iter_mut().filter(|it| inos.contains(&it.inode.ino)) {
+            let mut state = file.inode.lock();
+            if settled.is_ok() {
+                state.batches.queued = None;
+            }
+            file.outcome = state.lost().map_or(settled, Err).map_err(Refused::Failed);
+        }
+    }
+
+    /// The extents that commit these pieces. The metadata nodes get inline data encrypted if the
+    /// volume is.
+    pub(super) fn extents_of(
+        &self,
+        placed: &Placed,
+        pieces: &[SentPiece],
+    ) -> FsResult<Vec<v1::Extent>> {
+        let extents = pieces.iter().map(|piece| placed.extent(piece));
+        if matches!(placed, Placed::Segment(..)) || !self.inline.has_small_data() {
+            return Ok(extents.collect());
+        }
+        let store = self.store();
+        extents
+            .map(|extent| store.encrypt_inline(extent).map_err(Errno::from))
+            .collect()
+    }
+
     /// Commits sealed batches, waiting for their uploads. The caller holds `changing` of every file.
     async fn commit_sealed(&self, files: &mut [Flushed<'_>]) {
+        self.wait_for_queued(files).await;
         let mut group = Group::default();
         // Files of `files` from here on have parts in `group`.
         let mut first = 0;
         for at in 0..files.len() {
+            if files[at].outcome.is_err() {
+                continue;
+            }
             let inode = files[at].inode;
             if let Err(error) = self.storage.sync_removed(inode.ino).await {
                 let mut state = inode.lock();
@@ -347,7 +418,16 @@ impl Data {
                 while let Some(part) = left.chunks(COMMIT_EXTENTS_MAX).next() {
                     let count = part.len();
                     if group.has_room(inode, count, placed.inline_bytes(part)) {
-                        group.add(inode, number, &placed, part);
+                        match self.extents_of(&placed, part) {
+                            Ok(extents) => group.add(inode, number, &placed, part, extents),
+                            Err(error) => {
+                                let mut state = inode.lock();
+                                state.take_back(number);
+                                state.set_failure(Some(error));
+                                files[at].outcome = Err(Refused::Failed(error));
+                                break 'batches;
+                            }
+                        }
                         left.drain(..count);
                         continue;
                     }
@@ -500,20 +580,45 @@ impl Data {
     ) {
         let (inode, cache) = (part.inode, &self.cx.coherence.cache);
         // On an older volume, a small file's appends stay inline even if they have moved far.
-        if self.inline.may_append_inline() {
-            self.appender.appends.committed(inode.ino, &part.extents);
+        if self.inline.has_small_data() {
+            self.mover.committed(inode.ino, &part.extents);
         }
         let mut state = inode.lock();
         let current = generation == cache.generation();
+        let applied = Applied {
+            extents: &part.extents,
+            batches: &part.pieces,
+            attr,
+            at,
+            current,
+        };
+        let before = self.leave_buffer(inode, &mut state, applied);
+        drop(state);
+        cache.pages_moved(inode.ino, before.unwrap_or(u64::MAX), attr.data_seq);
+    }
 
+    /// Turns committed data into known content. Returns what identified the content before.
+    pub(super) fn leave_buffer(
+        &self,
+        inode: &Inode,
+        state: &mut InodeState,
+        applied: Applied<'_>,
+    ) -> Option<u64> {
+        let Applied {
+            extents,
+            batches,
+            attr,
+            at,
+            current,
+        } = applied;
         let before = state.moved(attr, at, current, |content| {
-            for extent in &part.extents {
+            for extent in extents {
                 content.extents.overlay(extent);
             }
         });
         // Of a record that is being written now, too.
         let has_records = !state.records.is_empty() || inode.staging.try_lock().is_err();
-        for (batch, pieces) in &part.pieces {
+        for (batch, pieces) in batches {
             if state.pieces.commit(*batch, pieces) && has_records {
                 state.committed_beside = true;
             }
@@ -531,9 +636,8 @@ impl Data {
             state.retry = None;
             inode.mark_synced();
         }
-        self.storage.remove_loose_records(&mut state);
-        drop(state);
-        cache.pages_moved(inode.ino, before.unwrap_or(u64::MAX), attr.data_seq);
+        self.storage.remove_loose_records(state);
+        before
     }
 
     /// A commit of the batches from `first` on has failed.
@@ -551,10 +655,10 @@ impl Data {
                 }
                 Refused::Fenced
             }
-            // There are too many inline appends, so the next attempt uploads the data.
+            // There is too much inline data, so the next attempt uploads the data.
             ClientError::Verdict(FsError::NotSupported) if let Some(first) = first => {
                 state.take_back(first);
-                self.appender.appends.rejected(inode.ino);
+                self.mover.rejected(inode.ino);
                 Refused::Again
             }
             ClientError::Verdict(FsError::Stale | FsError::NotFound) => {

@@ -305,6 +305,7 @@ impl Data {
         if closed.is_empty() {
             return settled;
         }
+        self.seal_all_awaited(&closed);
         let data = self.clone();
         let flush = async move { data.flush_files(closed).await };
         let flush = self.cx.runtime.spawn(flush);

@@ -1,18 +1,25 @@
-//! Decides which files are stored inline, in the metadata.
+//! Decides which data is committed inline, in the metadata.
 //!
-//! The metadata nodes have no key, so inline data is clear text to them. Encrypted volumes store
-//! small files in segments instead. Ciphertext in inline extents would save the upload, but the
-//! core splits extents at any byte, which breaks authenticated encryption, and older clients would
-//! return the ciphertext as the file's content. Every release can read encrypted segments.
+//! A plaintext file of at most 4 KiB always is, and stays there. Any other small flush that somebody
+//! waits for is too, because one round of the cluster is faster than an upload and that round. Such
+//! data moves to the bucket later. Background flushes upload, which spares the Raft log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, INLINE_BYTES_MAX};
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
+use heliofs_proto::limits::{
+    COMMIT_EXTENTS_MAX, CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SMALL_DATA,
+    INLINE_BYTES_MAX,
+};
 
+use crate::buffer::batches::Upload;
+use crate::buffer::pieces::SentPiece;
 use crate::context::Context;
+use crate::data::Data;
 use crate::errno::FsResult;
+use crate::inode::{Inode, InodeState};
 
 /// See the module.
 pub(crate) struct InlinePolicy {
@@ -32,12 +39,30 @@ impl InlinePolicy {
         })
     }
 
-    /// The metadata nodes have no key, so encrypted volumes always upload.
-    pub(super) fn may_append_inline(&self) -> bool {
-        !self.is_encrypted && self.feature_version.load(Ordering::Relaxed) >= CORE_LEVEL_FAST_PATHS
+    /// Whether a flush of `bytes` that somebody waits for is committed inline. A yes spends
+    /// allowance, so ask once and after every other condition.
+    pub(crate) fn admits(&self, bytes: u64) -> bool {
+        let session = self.cx.session.load();
+        self.has_small_data()
+            && bytes <= session.inline_max().min(COMMAND_BYTES_MAX as u64)
+            && session.take_inline(bytes)
     }
 
-    /// The size of the largest file that is stored inline, in bytes.
+    /// Whether the volume takes inline data that moves to the bucket later.
+    pub(crate) fn has_small_data(&self) -> bool {
+        self.has_feature_version(if self.is_encrypted {
+            CORE_LEVEL_SMALL_DATA
+        } else {
+            CORE_LEVEL_FAST_PATHS
+        })
+    }
+
+    /// Whether the volume is known to have feature version `wanted`.
+    pub(crate) fn has_feature_version(&self, wanted: u32) -> bool {
+        self.feature_version.load(Ordering::Relaxed) >= wanted
+    }
+
+    /// The size of the largest file that stays inline for good, in bytes.
     pub(crate) fn inline_bytes_max(&self) -> u64 {
         match self.is_encrypted && !self.awaits_inline_encryption() {
             true => 0,
@@ -61,5 +86,90 @@ impl InlinePolicy {
     /// Records the volume's feature version. Older nodes report 0, and the version never falls.
     pub(crate) fn saw_feature_version(&self, version: u32) {
         self.feature_version.fetch_max(version, Ordering::Relaxed);
+    }
+}
+
+impl Data {
+    /// The allowance that a file's flush needs to do without the bucket, or `None` if it cannot.
+    fn allowance_needed(&self, ino: u64, state: &InodeState) -> Option<u64> {
+        if !state.batches.are_inline() {
+            return None;
+        }
+        if !state.pieces.has_unsent() || !state.needs_the_bucket(self.inline.inline_bytes_max()) {
+            return Some(0);
+        }
+        // After a failed upload, the flush must find out whether the bucket works again.
+        let is_healthy = state.trouble.is_none() && !self.mover.is_full(ino);
+        // Staged bytes may have left the memory.
+        (is_healthy && state.records.is_empty()).then(|| state.pieces.bytes())
+    }
+
+    /// Somebody waits for this file's flush: seals its data inline if the policy admits that.
+    pub(super) fn seal_awaited(&self, ino: u64, state: &mut InodeState) {
+        let needed = self.allowance_needed(ino, state);
+        if needed.is_some_and(|bytes| bytes > 0 && self.inline.admits(bytes)) {
+            state.seal_inline();
+        }
+    }
+
+    /// Like [`Self::seal_awaited`], before [`Self::flush_many`]. The files count as one flush,
+    /// because a caller who waits for one upload gains nothing from inline data beside it.
+    pub(crate) fn seal_all_awaited(&self, inodes: &[Arc<Inode>]) {
+        let needs = inodes
+            .iter()
+            .map(|inode| self.allowance_needed(inode.ino, &inode.lock()));
+        let Some(needs) = needs.collect::<Option<Vec<u64>>>() else {
+            return;
+        };
+        let total: u64 = needs.iter().sum();
+        if total == 0 || !self.inline.admits(total) {
+            return;
+        }
+        for (inode, bytes) in inodes.iter().zip(needs) {
+            let mut state = inode.lock();
+            // A file that has grown meanwhile is uploaded.
+            if bytes > 0 && self.allowance_needed(inode.ino, &state) == Some(bytes) {
+                state.seal_inline();
+            }
+        }
+    }
+}
+
+impl InodeState {
+    /// Seals the unsent data in batches that each fit into an inline extent. The buffer is cut at
+    /// the same places, so a commit that has only some of the extents leaves the others buffered.
+    fn seal_inline(&mut self) {
+        let (bytes_max, pieces) = (INLINE_BYTES_MAX as u64, &mut self.pieces);
+        let next_batch = || self.batches.next_number();
+        for (number, frames) in pieces.freeze(bytes_max, COMMIT_EXTENTS_MAX, false, next_batch) {
+            let extents = SentPiece::of_frames(number, &frames);
+            let upload = Upload::Inline(Arc::new(frames));
+            self.batches.seal(number, extents, upload);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_stay_buffered_until_their_own_extent_is_committed() {
+        let mut state = InodeState::default();
+        for scattered in 0..95 {
+            state.pieces.write(2 * scattered, b"x", 1 << 20);
+        }
+        state.pieces.write(10_000, &[7; 8192], 1 << 20);
+        state.seal_inline();
+        let mut left = 95 + 8192;
+        for (number, _) in state.batches.begin_commit(u64::MAX) {
+            for extent in state.batches.pieces(number) {
+                assert!(extent.length <= INLINE_BYTES_MAX as u64);
+                state.pieces.commit(number, &[extent]);
+                left -= extent.length;
+                assert_eq!(state.pieces.bytes(), left);
+            }
+        }
+        assert_eq!(left, 0);
     }
 }

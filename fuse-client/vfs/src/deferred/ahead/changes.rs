@@ -15,7 +15,7 @@ const SETGID: u32 = 0o2000;
 
 impl State {
     /// Whether a change of names in this directory may be answered; `Err`: what to do instead.
-    fn may_change(&mut self, directory: u64) -> Result<(), Plan<Result<v1::Attr, Errno>>> {
+    fn may_change<T>(&mut self, directory: u64) -> Result<(), Plan<T>> {
         if !self.is_leased(directory) || self.is_fenced {
             return Err(Plan::Usual);
         }
@@ -39,7 +39,7 @@ impl State {
         let (ino, replaces) = match &op {
             Op::Unlink(_) => (inos[0], None),
             Op::Rename(_) => (inos[0], Some(inos.get(1).copied().unwrap_or(0))),
-            Op::Create(_) | Op::Link(_) | Op::SetAttr(_) => (0, None),
+            Op::Create(_) | Op::Link(_) | Op::SetAttr(_) | Op::Commit(_) => (0, None),
         };
         // Nor what they have done to the inode that it removes, replaces or changes.
         let covered = self.nodes.get(&replaces.unwrap_or(inos[0]));
@@ -77,7 +77,7 @@ impl State {
 
     /// Whether the lease of its directory reaches to the inode: not if others had it open, or it has more names.
     fn covers(&self, entry: Entry) -> bool {
-        self.nodes.contains_key(&entry.ino)
+        self.nodes.contains_key(&entry.ino) && !self.has_two_names(entry.ino)
     }
 
     /// Whether this mount's delegations cover a directory and everything below it.
@@ -212,7 +212,10 @@ impl State {
         let Some(entry) = self.pins.get(parent, name) else {
             return Plan::Answered(Err(Errno::NOENT));
         };
-        if self.ledger.is_source(entry.ino) || !self.covers(entry) || !self.may_remove(name) {
+        let keeps_a_name = self.has_two_names(entry.ino);
+        let is_covered =
+            self.covers(entry) || keeps_a_name && self.may_remove_link(entry.ino, name);
+        if self.ledger.is_source(entry.ino) || !is_covered || !self.may_remove(name) {
             return Plan::Usual;
         }
         match (directory, entry.kind == FileKind::Directory) {
@@ -237,8 +240,98 @@ impl State {
         if self.directories.remove(&entry.ino).is_some() {
             self.pins.unpin(entry.ino);
         }
-        self.nodes.remove(&entry.ino);
+        if keeps_a_name && let Some(attr) = self.attr_mut(entry.ino) {
+            (attr.nlink, attr.ctime) = (1, time);
+        } else {
+            self.nodes.remove(&entry.ino);
+        }
         Plan::Answered(Ok(dir))
+    }
+
+    /// Whether a batch may carry the file's data. It must be new and empty, so that its attributes
+    /// after the commit are known.
+    pub(crate) fn accepts_commit(&self, ino: u64) -> bool {
+        self.is_made_here(ino)
+            && self
+                .known(ino)
+                .is_some_and(|attr| attr.size == 0 && attr.nlink == 1)
+            && self.ledger.get(ino).is_none()
+    }
+
+    /// Commits the first data of a file, which is inline and fits into a batch.
+    pub(crate) fn commit(&mut self, commit: &v1::FileCommit, now: i64) -> Plan<()> {
+        let ino = commit.ino;
+        let Some(parent) = self.parent_of(ino).filter(|_| self.accepts_commit(ino)) else {
+            return Plan::Usual;
+        };
+        if let Err(plan) = self.may_change(parent) {
+            return plan;
+        }
+        if !self.queue.has_room_for(commit) {
+            return Plan::Wait;
+        }
+        let time = self.stamp(now, &[ino]);
+        self.push(
+            Caller::default(),
+            time,
+            Op::Commit(commit.clone()),
+            vec![ino],
+        );
+        let written = match commit.mtime {
+            0 => time,
+            written => written.min(time),
+        };
+        if let Some(attr) = self.attr_mut(ino) {
+            attr.size = commit.size_min;
+            attr.allocated = commit.extents.iter().map(|extent| extent.length).sum();
+            // A write replaces a time in the future, and otherwise never turns the time back.
+            if !(written..=time).contains(&attr.mtime) {
+                attr.mtime = written;
+            }
+            attr.ctime = attr.ctime.max(written);
+        }
+        Plan::Answered(())
+    }
+
+    /// Whether a link of this file into `parent` may be deferred. No directory's delegation covers a
+    /// file with two names. But if it was made here and both are in one delegated directory, other
+    /// clients cannot learn of it without a recall.
+    pub(crate) fn accepts_link(&self, ino: u64, parent: u64) -> bool {
+        self.is_made_here(ino)
+            && self.parent_of(ino) == Some(parent)
+            && self
+                .known(ino)
+                .is_some_and(|attr| attr.kind() == FileKind::File && attr.nlink == 1)
+            && self.ledger.get(ino).is_none()
+    }
+
+    /// Gives a file a second name. Answers with its attributes.
+    pub(crate) fn link(
+        &mut self,
+        link: &v1::Link,
+        (caller, now): (Caller, i64),
+    ) -> Plan<Result<v1::Attr, Errno>> {
+        let (ino, parent, name) = (link.ino, link.parent, &link.name);
+        if !self.accepts_link(ino, parent) {
+            return Plan::Usual;
+        }
+        if let Err(plan) = self.may_change(parent) {
+            return plan;
+        }
+        if self.pins.get(parent, name).is_some() {
+            return Plan::Answered(Err(Errno::EXIST));
+        }
+        let time = self.stamp(now, &[parent, ino]);
+        self.push(caller, time, Op::Link(link.clone()), vec![ino]);
+        self.last_link = Some((self.mark(), link.clone()));
+        let kind = FileKind::File;
+        self.pins.insert(parent, name, Entry { ino, kind });
+        self.change_directory(parent, time, name.len() as i64, 0);
+        let attr = self
+            .attr_mut(ino)
+            .expect("an accepted link's file is known");
+        (attr.nlink, attr.ctime) = (2, time);
+        Plan::Answered(Ok(*attr))
     }
 
     /// rename, without exchange, of one leased directory's name into another's. Answers with the attributes of what was moved,

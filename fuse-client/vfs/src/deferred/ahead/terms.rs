@@ -261,6 +261,15 @@ impl State {
         self.limits.volume.trash == 0 || name.len() <= TRASH_NAME_BYTES_MAX
     }
 
+    /// The same goes for the name of a file that has another one. But a link that is directly followed
+    /// by the removal of the first name is a rename, which the trash does not record.
+    pub(super) fn may_remove_link(&self, ino: u64, name: &[u8]) -> bool {
+        self.limits.volume.trash == 0
+            || self.last_link.as_ref().is_some_and(|(number, link)| {
+                *number == self.mark() && link.ino == ino && link.name != name
+            })
+    }
+
     /// A new owner's quota may be full.
     pub(super) fn may_set(&self, attr: &v1::Attr, change: &AttrChange) -> bool {
         let keeps_owner = change.uid.is_none_or(|uid| uid == attr.uid)

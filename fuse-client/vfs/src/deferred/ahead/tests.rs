@@ -350,3 +350,57 @@ fn only_an_idle_mount_returns_the_tree_below_a_recalled_directory() {
     assert_eq!(returned(&mut state, 0), [0; 0]);
     assert_eq!(returned(&mut state, 2), [sub, deep]);
 }
+
+/// Creates a file, and returns a commit of `count` extents of `length` bytes for it.
+fn new_data(state: &mut State, of: &'static str, count: u64, length: u64) -> v1::FileCommit {
+    let extent = |index| v1::Extent {
+        offset: index * length,
+        length,
+        inline_bytes: vec![7; length as usize].into(),
+        ..v1::Extent::default()
+    };
+    v1::FileCommit {
+        ino: create(state, 10, of, FileKind::File).ino,
+        extents: (0..count).map(extent).collect(),
+        size_min: count * length,
+        ..v1::FileCommit::default()
+    }
+}
+
+#[test]
+fn the_data_of_a_batch_and_of_the_queue_is_bounded() {
+    let mut state = leased();
+    let commits = ["a", "b", "c", "d"].map(|of| new_data(&mut state, of, 64, 4096));
+    for commit in &commits[..3] {
+        answered(state.commit(commit, 60));
+        assert!(matches!(state.commit(commit, 60), Plan::Usual));
+    }
+    assert!(matches!(state.commit(&commits[3], 60), Plan::Wait));
+    let batch = state.take(64);
+    assert_eq!(batch.iter().filter_map(Queued::commit).count(), 1);
+    state.took_effect(&batch, at(2));
+    assert_eq!(attr(&state, commits[0].ino).size, 256 << 10);
+    answered(state.commit(&commits[3], 60));
+}
+
+#[test]
+fn a_rejected_commit_cancels_its_link_and_the_removal_of_the_first_name() {
+    let mut state = leased();
+    let commit = new_data(&mut state, "tmp", 1, 100);
+    let created = state.take(64);
+    state.took_effect(&created, at(2));
+    answered(state.commit(&commit, 60));
+    let link = v1::Link {
+        ino: commit.ino,
+        parent: 10,
+        name: name("object"),
+    };
+    assert_eq!(answered(state.link(&link, BY)).unwrap().nlink, 2);
+    answered(state.unlink((10, &name("tmp")), false, BY)).unwrap();
+    assert_eq!(attr(&state, commit.ino).nlink, 1);
+    create(&mut state, 10, "unrelated", FileKind::File);
+    let taken = state.take(64);
+    let (lost, _) = state.refused_from(&taken, false, Errno::STALE);
+    assert_eq!((lost.len(), state.queued()), (3, 1));
+    assert_eq!(state.queue.commit_bytes(), 0);
+}

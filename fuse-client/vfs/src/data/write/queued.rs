@@ -1,0 +1,151 @@
+//! Commits the first data of a small file as a deferred operation, so that the rename or link that
+//! publishes it need not wait.
+//!
+//! The data is acknowledged as by an early `close`, and stays in the buffer until its batch has
+//! taken effect. Reads, recalls, crashes and rejections therefore treat it like any closed data.
+
+use std::sync::Arc;
+
+use heliofs_proto::ids::Position;
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
+use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, CORE_LEVEL_SMALL_DATA};
+use heliofs_proto::v1;
+
+use super::flush::{Applied, Placed};
+use crate::buffer::batches::{QueuedCommit, Upload};
+use crate::data::Data;
+use crate::errno::FsResult;
+use crate::inode::{Inode, InodeState};
+
+impl InodeState {
+    /// Whether the buffer has data that was written under the delegation and never proposed or staged.
+    fn may_queue(&self) -> bool {
+        let is_untried = self.retry.is_none() && !self.pieces.tail.is_unanswered();
+        let is_protected = !self.is_late && !self.pieces.tail.is_shared;
+        !self.pieces.is_empty() && is_untried && is_protected && self.records.is_empty()
+    }
+
+    fn is_sealed_inline(&self) -> bool {
+        !self.pieces.has_unsent() && self.batches.are_inline()
+    }
+}
+
+impl Data {
+    /// Returns whether all of the file's dirty data is in the queue of deferred operations.
+    /// Otherwise the caller has to flush it.
+    pub(crate) async fn queue_commit(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<bool> {
+        let (ino, ahead) = (inode.ino, &self.cx.coherence.ahead);
+        if !self.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) || !self.may_defer(inode) {
+            return Ok(false);
+        }
+        // Whoever has this lock may be waiting for an upload.
+        let Ok(_changing) = inode.changing.try_lock() else {
+            return Ok(false);
+        };
+        if ahead.lock().queue.has_commit(ino) {
+            let state = inode.lock();
+            let queued = state.batches.queued.map(|it| it.last);
+            return Ok(queued == Some(state.batches.last()) && !state.pieces.has_unsent());
+        }
+        let is_accepted = ahead.lock().accepts_commit(ino);
+        if !is_accepted || !self.seal_for_queue(inode) {
+            return Ok(false);
+        }
+        self.storage.sync_removed(ino).await?;
+        if !self.promise(inode).await {
+            return Ok(false);
+        }
+        let Some(commit) = self.begin_queued_commit(inode)? else {
+            return Ok(false);
+        };
+        let queued = self
+            .outbox
+            .ahead(|ahead| ahead.commit(&commit, self.cx.clock.now()));
+        Ok(queued.await?.is_some())
+    }
+
+    /// Returns whether all dirty data is sealed inline.
+    fn seal_for_queue(self: &Arc<Self>, inode: &Arc<Inode>) -> bool {
+        let mut state = inode.lock();
+        if !state.may_queue() {
+            return false;
+        }
+        if state.needs_the_bucket(self.inline.inline_bytes_max()) {
+            self.seal_awaited(inode.ino, &mut state);
+        } else {
+            self.seal(inode, &mut state, false);
+        }
+        state.is_sealed_inline()
+    }
+
+    /// Returns `None` if the file was written since its promise, or its data exceeds one batch.
+    fn begin_queued_commit(&self, inode: &Inode) -> FsResult<Option<v1::FileCommit>> {
+        let mut state = inode.lock();
+        if !state.may_queue() || !state.is_sealed_inline() || !inode.promise.lock().is_closed {
+            return Ok(None);
+        }
+        let last = state.batches.last();
+        let mut extents = Vec::new();
+        for (number, upload) in state.batches.begin_commit(last) {
+            let Upload::Inline(frames) = upload else {
+                return Ok(None);
+            };
+            let pieces = state.batches.pieces(number);
+            extents.extend(self.extents_of(&Placed::Inline(frames), &pieces)?);
+        }
+        if extents.len() > COMMIT_EXTENTS_MAX || state.pieces.bytes() > COMMAND_BYTES_MAX as u64 {
+            return Ok(None);
+        }
+        extents.sort_unstable_by_key(|extent| extent.offset);
+        state.pieces.tail.pin();
+        let closes = state.early_closes;
+        state.batches.queued = Some(QueuedCommit { last, closes });
+        Ok(Some(v1::FileCommit {
+            ino: inode.ino,
+            extents,
+            size_min: state.pieces.end(),
+            mtime: state.mtime_on_wire(),
+            kill_suidgid: false,
+            base_seq: Some(state.base.data_seq),
+            known_seq: Some(state.base.known_seq),
+            uid: state.writer,
+            reservation: self.reservations.reservation_of(inode),
+        }))
+    }
+
+    /// A batch has applied this commit at `at`. It is still in the queue, so whatever else changes
+    /// the file's content waits for it.
+    pub(crate) fn queued_commit_applied(&self, commit: &v1::FileCommit, at: Position) {
+        self.mover.committed(commit.ino, &commit.extents);
+        let Some(inode) = self.cx.coherence.inodes.get(commit.ino) else {
+            return;
+        };
+        let mut state = inode.lock();
+        let Some(queued) = state.batches.queued.take() else {
+            // A crashed worker has queued it, or the buffer was dropped.
+            state.invalidate_content(at);
+            return;
+        };
+        let sealed = state.batches.begin_commit(queued.last).into_iter();
+        let batches: Vec<_> = sealed
+            .map(|(number, _)| (number, state.batches.pieces(number)))
+            .collect();
+        let attr = v1::Attr {
+            size: commit.size_min,
+            data_seq: at.seq,
+            ..v1::Attr::default()
+        };
+        let applied = Applied {
+            extents: &commit.extents,
+            batches: &batches,
+            attr: &attr,
+            at,
+            current: false,
+        };
+        self.leave_buffer(&inode, &mut state, applied);
+        state.pieces.passed(queued.last);
+        state.stored_closes = state.stored_closes.max(queued.closes);
+        drop(state);
+        self.settle(&inode);
+    }
+}

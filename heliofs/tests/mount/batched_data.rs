@@ -1,0 +1,238 @@
+//! In a delegated directory, the data of a small new file travels in the batch that publishes it.
+
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+use std::path::Path;
+use std::sync::mpsc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use nix::sys::signal::{Signal, kill};
+
+use crate::support::secured::Secured;
+use crate::support::{Cluster, Mount, Outage, Process, noise, scratch, wait_for};
+
+const VOLUME: &str = "batched";
+const SOON: Duration = Duration::from_secs(180);
+const ARCHIVED: Duration = Duration::new(1_000_000_000, 123);
+
+/// No background flush takes the data first.
+const UNFLUSHED: [&str; 2] = ["--flush-age", "60s"];
+
+fn cluster() -> Cluster {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &["--trash-days", "1"]);
+    cluster
+}
+
+fn node(cluster: &Cluster) -> &Process {
+    cluster.nodes[0].process.as_ref().unwrap()
+}
+
+/// It is too large to stay inline.
+fn content(seed: u64) -> Vec<u8> {
+    noise(5000, seed).to_vec()
+}
+
+/// Runs `work` while the node is frozen, so that none of its requests gets a response. It works in
+/// a new directory with the files `target` and `empty`. Returns that directory's name and the
+/// result, and leaves the node frozen.
+fn without_responses<T: Send + 'static>(
+    cluster: &Cluster,
+    mount: &Mount,
+    work: fn(&Path) -> T,
+) -> (String, T) {
+    let mut attempt = 0;
+    // A mount defers only for a second after the last response, which a stall may use up.
+    wait_for("the work to need no response", SOON, || {
+        attempt += 1;
+        let name = format!("d{attempt}");
+        let directory = mount.join(&name);
+        fs::create_dir(&directory).unwrap();
+        fs::write(directory.join("target"), "old").unwrap();
+        File::create(directory.join("empty")).unwrap();
+        File::open(&directory).unwrap().sync_all().unwrap();
+        node(cluster).freeze();
+        let (done, finished) = mpsc::channel();
+        let program = std::thread::spawn(move || done.send(work(&directory)).unwrap());
+        let result = finished.recv_timeout(Duration::from_secs(1)).ok();
+        if result.is_none() {
+            node(cluster).signal(Signal::SIGCONT);
+        }
+        program.join().unwrap();
+        Some((name, result?))
+    })
+}
+
+/// Restarts the frozen node without the requests that it has not read. The worker stays stopped.
+fn drop_requests(cluster: &mut Cluster, mount: &Mount) {
+    mount.process.freeze();
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    kill(mount.process.pid(), Signal::SIGCONT).unwrap();
+}
+
+/// Publishes files as rsync and Git do, and one that stays open.
+fn publish(directory: &Path) -> File {
+    let temporary = directory.join("temporary");
+    let written = |seed| {
+        let mut file = File::create_new(&temporary).unwrap();
+        file.write_all(&content(seed)).unwrap();
+        file
+    };
+    written(1).set_modified(UNIX_EPOCH + ARCHIVED).unwrap();
+    fs::set_permissions(&temporary, Permissions::from_mode(0o640)).unwrap();
+    fs::rename(&temporary, directory.join("target")).unwrap();
+
+    drop(written(2));
+    fs::hard_link(&temporary, directory.join("object")).unwrap();
+    fs::remove_file(&temporary).unwrap();
+
+    let open = written(3);
+    fs::rename(&temporary, directory.join("open")).unwrap();
+    open
+}
+
+fn assert_published(directory: &Path) {
+    for (name, seed) in [("target", 1), ("object", 2), ("open", 3)] {
+        assert!(
+            fs::read(directory.join(name)).unwrap() == content(seed),
+            "{name}"
+        );
+        let attr = fs::metadata(directory.join(name)).unwrap();
+        assert_eq!((attr.len(), attr.nlink()), (5000, 1), "{name}");
+    }
+    let attr = fs::metadata(directory.join("target")).unwrap();
+    assert_eq!(attr.modified().unwrap(), UNIX_EPOCH + ARCHIVED);
+    assert_eq!(attr.mode() & 0o777, 0o640);
+    assert!(!directory.join("temporary").exists());
+}
+
+fn assert_publishing_does_not_wait(cluster: &Cluster, flags: &[&str]) {
+    let [mount, other] = [(); 2].map(|()| Mount::of(cluster, VOLUME, flags));
+    let (name, _open) = without_responses(cluster, &mount, publish);
+    node(cluster).signal(Signal::SIGCONT);
+    assert_published(&mount.join(&name));
+    assert_published(&other.join(&name));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn small_files_are_published_without_a_round_trip() {
+    assert_publishing_does_not_wait(&cluster(), &UNFLUSHED);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn encrypted_files_are_published_without_a_round_trip() {
+    let secrets = scratch();
+    let secured = Secured::new(secrets.path(), VOLUME);
+    assert_publishing_does_not_wait(&secured.cluster, &secured.flags(&UNFLUSHED));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn writes_and_truncations_come_after_the_queued_data() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let (name, open) = without_responses(&cluster, &mount, |directory| {
+        let open = publish(directory);
+        open.write_all_at(b"patch", 4094).unwrap();
+        open
+    });
+    node(&cluster).signal(Signal::SIGCONT);
+    open.set_len(4500).unwrap();
+    open.sync_all().unwrap();
+    let mut expected = content(3)[..4500].to_vec();
+    expected[4094..4099].copy_from_slice(b"patch");
+    assert!(fs::read(cluster.mount(VOLUME).join(name).join("open")).unwrap() == expected);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn queued_data_survives_crashes_whether_or_not_the_cluster_got_it() {
+    for is_dropped in [false, true] {
+        let mut cluster = cluster();
+        let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+        // A child process would close its copy of the descriptor, and wait for the stopped worker.
+        let (name, ()) = without_responses(&cluster, &mount, |it| drop(publish(it)));
+        if is_dropped {
+            drop_requests(&mut cluster, &mount);
+        } else {
+            mount.process.freeze();
+            node(&cluster).signal(Signal::SIGCONT);
+            kill(mount.process.pid(), Signal::SIGCONT).unwrap();
+        }
+        mount.crash_worker();
+        mount.crash_worker();
+        File::open(mount.join(&name)).unwrap().sync_all().unwrap();
+        assert_published(&cluster.mount(VOLUME).join(&name));
+        mount.unmount();
+        cluster
+            .run(&["fsck", &cluster.volume_url(VOLUME)])
+            .success();
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_rejected_commit_cancels_the_rename_and_its_data_is_saved() {
+    for crashes in [false, true] {
+        let mut cluster = cluster();
+        let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+        let (name, ()) = without_responses(&cluster, &mount, |directory| {
+            let file = File::options().write(true).open(directory.join("empty"));
+            file.unwrap().write_all(&content(1)).unwrap();
+            fs::rename(directory.join("empty"), directory.join("target")).unwrap();
+        });
+        drop_requests(&mut cluster, &mount);
+        let other = cluster.mount(VOLUME);
+        let theirs = other.join(&name);
+        // This waits until the stopped worker has lost its delegation.
+        fs::write(theirs.join("empty"), "theirs").unwrap();
+        File::open(&theirs).unwrap().sync_all().unwrap();
+        if crashes {
+            mount.crash_worker();
+        } else {
+            mount.process.signal(Signal::SIGCONT);
+        }
+        File::open(mount.join(&name))
+            .and_then(|it| it.sync_all())
+            .unwrap_err();
+        wait_for("the data to be saved", SOON, || {
+            mount
+                .process
+                .log()
+                .contains("heliofs staging ls")
+                .then_some(())
+        });
+        assert_eq!(fs::read(theirs.join("target")).unwrap(), b"old");
+        assert_eq!(fs::read(theirs.join("empty")).unwrap(), b"theirs");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_directory_sync_needs_the_bucket_only_above_the_limit_in_total() {
+    let cluster = cluster();
+    let flags = [
+        &UNFLUSHED[..],
+        &["--inline-max", "16K", "--io-timeout", "1s"],
+    ]
+    .concat();
+    let mount = Mount::of(&cluster, VOLUME, &flags);
+    let write = |count: u64| {
+        let directory = mount.join(count.to_string());
+        fs::create_dir(&directory).unwrap();
+        for seed in 0..count {
+            fs::write(directory.join(seed.to_string()), content(seed)).unwrap();
+        }
+        File::open(directory).unwrap()
+    };
+    let (few, many) = (write(3), write(20));
+    let outage = Outage::begin(&cluster.directory.join("bucket").join(VOLUME));
+    few.sync_all().unwrap();
+    many.sync_all().unwrap_err();
+    outage.end();
+    many.sync_all().unwrap();
+}
