@@ -56,7 +56,8 @@ def possible(model: Model) -> list[Step]:
     if model.destroyed:
         return []
     if model.number == 1:
-        return [Step("format", (it,)) for it in ("fenced", "unfenced")]
+        volumes = ("fenced", "fenced encrypted", "unfenced", "unfenced encrypted")
+        return [Step("format", tuple(it.split())) for it in volumes]
     texts = list(_on_volume(model))
     for name in model.sites:
         texts += [*_on_machine(model, name), *_on_cluster(model, name)]

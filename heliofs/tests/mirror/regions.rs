@@ -115,6 +115,7 @@ fn restart(region: &mut Cluster) {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn other_mirrors_move_once_the_new_bucket_is_filled_and_stay_after_a_restart() {
+    support::always_upload();
     let mut a = source();
     write(&a, "old");
     let (b, mut shares, copies) = (mirror(&a), mirror(&a), mirror(&a));
@@ -400,6 +401,7 @@ fn the_operator_chooses_between_two_regions_in_the_same_epoch() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_promoted_region_learns_the_new_address_of_the_bucket_that_it_copies_from() {
+    support::always_upload();
     let a = source();
     write(&a, "old");
     let b = mirror(&a);

@@ -266,6 +266,7 @@ fn a_bucket_of_before_is_not_looked_through_and_what_was_dead_leaves_it() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_region_is_not_destroyed_while_the_other_reads_from_its_bucket() {
+    support::always_upload();
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &[]);
     let buckets = scratch();

@@ -16,15 +16,11 @@ use crate::mount::Mount;
 use crate::records::VOLUME;
 
 fn has_inline_appends(cluster: &Cluster) -> bool {
-    let ask = v1::FindInline {
-        all_files: true,
-        ..Default::default()
-    };
+    let ask = v1::ListInline::default();
     let state = cluster.memory.0.read();
-    let page = query::find_inline(&state.records, VOLUME, &ask).expect("records can be read");
-    // The charge also covers encrypted data.
+    let page = query::list_inline(&state.records, VOLUME, &ask).expect("records can be read");
     let charge = query::inline_charge(&state.records, VOLUME).expect("records can be read");
-    charge > 0 || !page.extents.is_empty()
+    charge > 0 || !page.files.is_empty()
 }
 
 /// What the mount that compacts the volume does in each of its turns.
