@@ -7,6 +7,7 @@ mod multipart;
 mod requests;
 pub(crate) mod served;
 mod slow_clients;
+mod small_objects;
 mod transfers;
 mod unsupported;
 

@@ -19,4 +19,5 @@ mod reload;
 mod repack;
 pub(crate) mod rot;
 mod settings;
+mod small_data;
 mod views;

@@ -1,6 +1,7 @@
 //! Mounts: POSIX behaviour, consistency between mounts, and the safety of unflushed data.
 
-mod appends;
+pub(crate) mod appends;
+mod batched_data;
 mod clone;
 mod directory_leases;
 mod directory_soak;
