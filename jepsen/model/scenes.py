@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from caches import Caches
 from closes import Closes, Script
+from covers import Chmods, Covers
 from leases import Leases, Writes
 from maps import Maps
 from protocol import Protocol
@@ -61,7 +62,7 @@ COPY = Scene(
 # There is room for the new x, or for a file in d.
 CROWDED = replace(COPY, menu=(*SAVE, "create d/u", "unlink d/u"), names=("d", "x", "t", "d/u"), keeps=1)
 
-SCENES: dict[str, Case | Script | Writes] = {
+SCENES: dict[str, Case | Script | Writes | Chmods] = {
     # Two mounts write one file.
     "file": Case(Scene((4, 4), WRITE), (2, 1)),
     # The same with --writeback and --recall-wait.
@@ -116,6 +117,8 @@ SCENES: dict[str, Case | Script | Writes] = {
     "publish": Script(("close f", "rename f", "close g", "link g", "close d/e/h", "rename d")),
     # A mount opens a file under its read lease while the file is written, delegated and removed.
     "leases": Writes(3),
+    # The holder of a directory changes the mode of a file that another mount has cached.
+    "covers": Chmods(3),
 }
 
 
@@ -163,6 +166,10 @@ VARIANTS = {
     "cache-stays": Variant("cached", "wrong copy", Rules(return_drops=False)),
     "hasty-open": Variant("cached", "old copy", Rules(open_waits=False)),
     "hold-waits": Variant("cached-calls", "for ever", Rules(hold_waits=True)),
+    # Covered files.
+    "mode-stays": Variant("covers", "old mode", Rules(cover_invalidates=False)),
+    "hasty-cover": Variant("covers", "old mode", Rules(cover_waits=False)),
+    "mode-in-flight": Variant("covers", "old mode", Rules(cover_voids_responses=False)),
     # Read leases.
     "hasty-writer": Variant("leases", "misses a change", Rules(reply_waits=False)),
     "hasty-witness": Variant("leases", "misses a change", Rules(witness_waits=False)),
@@ -214,11 +221,13 @@ VARIANTS = {
 }
 
 
-def build(variant: Variant, quick: bool) -> Protocol | Closes | Leases:
+def build(variant: Variant, quick: bool) -> Protocol | Closes | Leases | Covers:
     """A quick search still finds each counter-example: only scenes that must hold become smaller."""
     case = SCENES[variant.scene]
     if isinstance(case, Script):
         return Closes(variant.rules, case)
+    if isinstance(case, Chmods):
+        return Covers(variant.rules, case)
     if isinstance(case, Writes):
         return Leases(variant.rules, case)
     changes = case.quick if quick and not variant.breaks else variant.changes or case.scene.changes

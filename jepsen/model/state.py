@@ -52,6 +52,10 @@ class Rules:
     drop_overtakes: bool = True  # A Drop also voids an answer that is on its way to the kernel.
     return_drops: bool = True  # A mount drops everything after a silence, and at a new leader.
     refusal_drops: bool = True  # A mount drops what its refused change has changed.
+    # The files that the delegation of a directory covers.
+    cover_invalidates: bool = True  # Other mounts are told to drop their attributes.
+    cover_waits: bool = True  # The holder gets the listing when they have confirmed that, or are out of contact.
+    cover_voids_responses: bool = True  # A response that was read before the grant is not cached.
     # Read leases.
     reply_waits: bool = True  # A change is acknowledged when its leases are returned or have expired.
     witness_waits: bool = True  # Until then, nobody is shown the change either.

@@ -6,6 +6,7 @@ mod files;
 mod late;
 mod settings;
 mod shared;
+mod trees;
 
 use crate::support;
 

@@ -64,18 +64,18 @@ pub struct Told {
 struct Holder {
     stream: StreamId,
     what: What,
-    /// When it was told last, by [`Interest::second`].
-    second: u32,
+    /// When it was told last, by [`Interest::clock`].
+    told_ms: u32,
     /// It was sent "all names" since, and still counts as told: the next change says that once more, and no more.
     has_dropped: bool,
 }
 
 impl Holder {
-    fn new(stream: StreamId, what: What, second: u32) -> Self {
+    fn new(stream: StreamId, what: What, told_ms: u32) -> Self {
         Self {
             stream,
             what,
-            second,
+            told_ms,
             has_dropped: false,
         }
     }
@@ -130,6 +130,21 @@ impl Effects {
         Self(inos.iter().map(|ino| (*ino, effect.clone())).collect())
     }
 
+    /// Of the files that the delegation of their directory has begun to cover.
+    pub(crate) fn covered(inos: impl Iterator<Item = u64>) -> Self {
+        let effect = Effect {
+            what: What::ATTR,
+            ..Effect::default()
+        };
+        Self(inos.map(|ino| (ino, effect.clone())).collect())
+    }
+
+    /// The inodes that were given to [`Effects::held`]. No change outdates all entries at once.
+    pub(crate) fn delegated(&self) -> impl Iterator<Item = u64> {
+        let held = self.0.iter().filter(|(_, effect)| effect.what == What::ALL);
+        held.map(|(ino, _)| *ino)
+    }
+
     /// Lets the invalidation of a touched inode carry its new attributes.
     pub(crate) fn carry(&mut self, attr: v1::Attr) {
         if let Some((_, effect)) = self.0.iter_mut().find(|(ino, _)| *ino == attr.ino) {
@@ -158,11 +173,14 @@ pub struct Interest {
     /// Streams that are sent every change until then.
     followers: Vec<(StreamId, Instant)>,
     /// Of the term, at the last [`Interest::tick`].
-    second: u32,
+    age: Duration,
 }
 
 /// Each time an inode's holders reach a multiple of this, those whose stream ended are dropped.
 const PRUNE_EVERY: usize = 64;
+
+/// A client that was told of a directory within this time is at work in it.
+const ACTIVE_MS: u32 = 1500;
 
 impl Interest {
     /// Remembers at most `inodes_max` inodes.
@@ -174,22 +192,27 @@ impl Interest {
             inodes,
             streams: HashSet::new(),
             followers: Vec::new(),
-            second: 0,
+            age: Duration::ZERO,
         }
     }
 
     /// The term has lasted so long.
     pub fn tick(&mut self, age: Duration) {
-        self.second = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
+        self.age = self.age.max(age);
     }
 
-    /// Whether another stream than `by` was told of the inode `within` the last seconds.
+    /// Milliseconds of the term. They wrap after 49 days, which can delay a grant by seconds.
+    fn clock(&self) -> u32 {
+        self.age.as_millis() as u32
+    }
+
+    /// Whether another stream than `by` was told of the inode `within` this time before the last tick.
     pub fn is_asked_about(&self, ino: u64, by: StreamId, within: Duration) -> bool {
         let mut holders = self.inodes.peek(&ino).into_iter().flatten();
         holders.any(|holder| {
             holder.stream != by
                 && self.streams.contains(&holder.stream)
-                && u64::from(self.second.saturating_sub(holder.second)) <= within.as_secs()
+                && u128::from(self.clock().wrapping_sub(holder.told_ms)) <= within.as_millis()
         })
     }
 
@@ -238,21 +261,20 @@ impl Interest {
         told: Told,
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
+        let clock = self.clock();
         if let Some(holders) = self.inodes.get_mut(&told.ino) {
             match holders.iter_mut().find(|holder| holder.stream == stream) {
-                Some(holder) => {
-                    *holder = Holder::new(stream, holder.what.and(told.what), self.second)
-                }
+                Some(holder) => *holder = Holder::new(stream, holder.what.and(told.what), clock),
                 None => {
                     if holders.len() % PRUNE_EVERY == 0 {
                         holders.retain(|holder| self.streams.contains(&holder.stream));
                     }
-                    holders.push(Holder::new(stream, told.what, self.second));
+                    holders.push(Holder::new(stream, told.what, clock));
                 }
             }
             return;
         }
-        let holders = vec![Holder::new(stream, told.what, self.second)];
+        let holders = vec![Holder::new(stream, told.what, clock)];
         if let Some((ino, holders)) = self.inodes.push(told.ino, holders) {
             for holder in holders {
                 if self.streams.contains(&holder.stream) {
@@ -272,6 +294,7 @@ impl Interest {
         crowded: impl Fn(StreamId) -> bool,
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
+        let clock = self.clock();
         self.followers.retain(|(_, until)| now < *until);
         for (ino, effect) in &effects.0 {
             for (stream, _) in &self.followers {
@@ -295,7 +318,7 @@ impl Interest {
                     && !self.followers.iter().any(|(it, _)| *it == holder.stream)
                 {
                     // A client that is at work in the directory would ask for them at once.
-                    let is_active = self.second.saturating_sub(holder.second) <= 1;
+                    let is_active = clock.wrapping_sub(holder.told_ms) < ACTIVE_MS;
                     if is_active && message.attr && !message.all_names && effect.current.is_some() {
                         message.current = effect.current;
                         holder.what = holder.what.and(What::ATTR);

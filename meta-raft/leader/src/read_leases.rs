@@ -182,6 +182,32 @@ impl ReadLeases {
         barrier
     }
 
+    /// Like [`Self::change`], for a file that the delegation of its directory begins to cover. The
+    /// `holder` may keep its lease or get one, because it knows its own changes. Other sessions
+    /// have to recall the directory first.
+    pub(crate) fn cover(
+        &mut self,
+        ino: u64,
+        holder: u64,
+        now: Instant,
+        send: impl FnMut(Reader, u64) -> Instant,
+    ) {
+        let own = self.granted.peek_mut(&ino).and_then(|readers| {
+            let at = readers.iter().position(|it| it.session == holder)?;
+            Some(readers.remove(at))
+        });
+        self.change(
+            std::iter::once(ino),
+            (holder, Barrier::default()),
+            now,
+            send,
+        );
+        self.contended.remove(&ino);
+        if let Some(own) = own.filter(|it| it.is_among(&self.readers)) {
+            self.grant(own, ino);
+        }
+    }
+
     /// The reply to the command at `seq` waits for `barrier`.
     pub(crate) fn delay_reply(&mut self, seq: u64, barrier: Barrier) {
         if !barrier.is_empty() {

@@ -24,6 +24,7 @@ use crate::read_leases::ReadLeases;
 use crate::recalls::Recalls;
 
 pub(crate) mod confirming;
+mod covering;
 mod earlier;
 mod holders;
 mod holding;
@@ -116,6 +117,14 @@ impl Session {
     }
 }
 
+/// One of the last commands.
+struct Recent {
+    seq: u64,
+    effects: Effects,
+    /// The stream that it has granted delegations to, or whose deferred operations it has applied.
+    holder: Option<StreamId>,
+}
+
 /// A lock request that waits for the end of the grace period.
 struct Deferred {
     ticket: Ticket,
@@ -196,7 +205,9 @@ pub struct Soft {
     /// Orphans still rest: see [`Soft::look`].
     resting: bool,
     deferred: Vec<Deferred>,
-    recent: VecDeque<(u64, Effects)>,
+    recent: VecDeque<Recent>,
+    /// By session and directory, when it was last granted on request.
+    directory_grants: HashMap<(u64, u64), Instant>,
     seen: Position,
     orphans: Orphans,
     /// The volume is a mirror: commands are of the source's sessions.
@@ -236,6 +247,7 @@ impl Soft {
             resting: true,
             deferred: Vec::new(),
             recent: VecDeque::new(),
+            directory_grants: HashMap::new(),
             seen: Position::START,
             orphans: Orphans::default(),
             mirror: false,
@@ -377,10 +389,16 @@ impl Soft {
         Wake::reaper(true)
     }
 
-    /// Looks at the clock: ends the grace period, and wakes the reaper once when orphans need not rest any more.
-    pub fn look(&mut self, now: Instant) -> Wake {
+    fn tick(&mut self, now: Instant) {
         self.interest
             .tick(now.saturating_duration_since(self.grace.began()));
+    }
+
+    /// Looks at the clock: ends the grace period, and wakes the reaper once when orphans need not rest any more.
+    pub fn look(&mut self, now: Instant) -> Wake {
+        self.tick(now);
+        self.directory_grants
+            .retain(|_, at| now < *at + holding::ALONE_FOR);
         self.read_leases.prune(now);
         let rested = self.resting && self.grace.may_reap(now);
         if rested {

@@ -263,7 +263,9 @@ impl Kernel {
         }
         // No hold begins over uncommitted writes: it would have them refused for what others wrote beside them before.
         let holds = how.write && inode.lock().pieces.is_empty();
-        let (attr, opened) = match self.open_covered(inode, holds) {
+        let is_cold = self.cx.coherence.ahead.lock().take_unopened(ino) && !how.write;
+        let covered = (!is_cold).then(|| self.open_covered(inode, holds));
+        let (attr, opened) = match covered.flatten() {
             Some(opened) => opened,
             None => self.open_at_server(inode, how.write, caller, again).await?,
         };

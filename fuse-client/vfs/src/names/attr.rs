@@ -102,6 +102,10 @@ impl Names {
         if change.kill_suidgid && change.size.is_some() {
             self.drop_foreign_setgid(ino, caller).await?;
         }
+        // A reader's update of the access time must not take a directory from other readers.
+        if change.size.is_none() && !change.keep_ctime {
+            self.outbox.hold_to_set_attr(ino).await;
+        }
         let generation = self.cx.generation();
         let inode = self.cx.coherence.inodes.get(ino);
         if change.size.is_none()
@@ -216,6 +220,9 @@ impl Names {
             let Ok(changing) = timed.map(|inode| inode.changing.try_lock()).transpose() else {
                 return Plan::Usual;
             };
+            if let Some(cached) = self.cx.coherence.cache.attr(ino) {
+                ahead.adopt_attr(cached);
+            }
             match ahead.set_attr(ino, change, (caller, self.cx.clock.now())) {
                 Plan::Answered(changed) => Plan::Answered((changed, changing)),
                 Plan::Wait => Plan::Wait,

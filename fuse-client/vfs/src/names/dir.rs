@@ -197,15 +197,25 @@ impl Names {
     ) -> FsResult<()> {
         if from == 0 && may_reuse {
             self.enter_directory(handle.ino).await;
+            self.outbox.listing_begins(handle.ino).await;
         }
-        self.outbox.settled(&[handle.ino]).await?;
         let cache = &self.cx.coherence.cache;
-        let generation = cache.generation();
-        handle.changes.lock().forgotten = false;
+        let begin = || {
+            let generation = cache.generation();
+            handle.changes.lock().forgotten = false;
+            generation
+        };
+        let mut generation = begin();
+        let delegated = may_reuse.then(|| self.delegated_page(handle.ino, from, plus));
+        let delegated = delegated.flatten();
+        if delegated.is_none() {
+            self.outbox.settled(&[handle.ino]).await?;
+            generation = begin();
+        }
         let (ino, entries) = (Ino(handle.ino), listing.page_entries);
         // A leased page that turned out to be outdated would be so again.
-        let leased = may_reuse.then(|| self.leased_page(ino, (from, entries), plus));
-        let (page, at) = match leased.flatten() {
+        let leased = || may_reuse.then(|| self.leased_page(ino, (from, entries), plus));
+        let (page, at) = match delegated.or_else(|| leased().flatten()) {
             Some(leased) => {
                 // Its names may have left the cache, which this would declare complete.
                 listing.whole = None;
@@ -238,6 +248,13 @@ impl Names {
             cache.listed(generation, handle.ino, began);
         }
         Ok(())
+    }
+
+    /// A page from the listing that came with the directory's delegation.
+    fn delegated_page(&self, ino: u64, after: u64, plus: bool) -> Option<(v1::DirPage, Position)> {
+        let state = self.cx.trusted().then(|| self.cx.coherence.ahead.lock())?;
+        let page = state.delegated_page((ino, after), plus, |it| self.outbox.cached_attr(it));
+        page.inspect(|_| self.cx.metrics.cache_hits.inc())
     }
 
     /// A page under the directory's read lease, with cached attributes if it has all of them.

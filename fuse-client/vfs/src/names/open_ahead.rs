@@ -59,8 +59,10 @@ impl Names {
             let cached = self.cx.coherence.cache.attr(ino);
             cached.filter(|_| !session.owes_write_lease(Ino(ino)))
         };
+        let is_covered = self.cx.coherence.ahead.lock().is_unopened(ino);
         session.lacks_read_lease(Ino(ino))
-            && undelegated(ino).is_some_and(|(attr, _)| undelegated(attr.parent).is_some())
+            && undelegated(ino)
+                .is_some_and(|(attr, _)| is_covered || undelegated(attr.parent).is_some())
     }
 
     fn request_leases(&self, session: &Session, batch: Vec<Request>, extents_max: u32) {

@@ -41,9 +41,11 @@ impl Names {
     /// The directories in a page that nobody has a delegation of.
     fn subdirectories(&self, page: &v1::DirPage) -> Vec<Subdirectory> {
         // An entry has attributes only if no other mount has its delegation, whatever `held` says.
-        let session = self.cx.session();
+        let (session, ahead) = (self.cx.session(), &self.cx.coherence.ahead);
         let is_free = |attr: v1::Attr| {
-            attr.kind() == FileKind::Directory && !session.holds_directory(Ino(attr.ino))
+            attr.kind() == FileKind::Directory
+                && !session.holds_directory(Ino(attr.ino))
+                && !ahead.lock().wishes.is_asked(attr.ino)
         };
         let free = page
             .entries

@@ -4,9 +4,10 @@
 //! before it is made, and only a holder knows without asking that nobody else has just made it.
 
 use std::mem::take;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::Ino;
+use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use meta_client::Session;
 
@@ -15,6 +16,12 @@ use crate::context::{Changed, next_cookie};
 use crate::deferred::ahead::holding::ENTRIES_MAX;
 use crate::errno::FsResult;
 use crate::meta_cache::Found;
+
+/// How long a call waits for a request that it has not made. A grant may wait for a silent reader.
+const REQUEST_WAIT: Duration = Duration::from_secs(2);
+
+/// How long a new delegation waits for the return of others, during which it cannot be accepted.
+const RETURNS_WAIT: Duration = Duration::from_millis(500);
 
 impl Outbox {
     /// A directory was made in the usual way, by `session`: from here on its names are this mount's, if the lease came with it
@@ -55,47 +62,131 @@ impl Outbox {
     /// Returns those that were not used since the last call: others would wait for them if this mount died. Also those whose names are
     /// forgotten, so that they are listed again.
     pub(crate) fn return_unused(&self) {
+        let ahead = &self.cx.coherence.ahead;
+        ahead.lock().give_back_unused(Instant::now());
+        ahead.wake();
         let (mut held, cache) = (self.undeferred.lock(), &self.cx.coherence.cache);
         for (ino, _) in held.extract_if(|ino, used| !(take(used) && cache.is_complete(*ino))) {
             self.cx.session().return_directory(Ino(ino));
         }
     }
 
-    /// Returns all of them, before a hand-off.
+    /// Returns all of them, and declines those that are on their way, before a hand-off.
     pub(crate) fn return_undeferred(&self) {
+        self.cx.coherence.ahead.lock().wishes.cancel();
         for (ino, _) in self.undeferred.lock().drain() {
             self.cx.session().return_directory(Ino(ino));
         }
     }
 
-    /// Before names in these directories are removed or moved, or their files opened for writing.
-    pub(crate) async fn hold_to_defer(&self, directories: &[u64]) {
-        if self.cx.options.defer_names {
-            self.hold_if_busy(directories).await;
+    /// Before names in these directories are removed or moved, or their files are changed.
+    pub(crate) async fn hold_to_defer(self: &Arc<Self>, directories: &[u64]) {
+        if self.cx.options.defer_names && self.change_begins() {
+            for &ino in directories.iter().filter(|it| Ino(**it) != Ino::ROOT) {
+                self.hold_if_it_pays(ino).await;
+                let mut state = self.cx.coherence.ahead.lock();
+                if state.is_leased(ino) && !state.was_never_shared(ino) {
+                    state.walks_through(ino, |it| self.cached_attr(it));
+                }
+            }
+            self.hold_ahead();
+        }
+    }
+
+    /// Before the attributes of an inode are changed.
+    pub(crate) async fn hold_to_set_attr(self: &Arc<Self>, ino: u64) {
+        let known = self.cx.coherence.ahead.lock().known(ino);
+        match known.or_else(|| self.cached_attr(ino)) {
+            Some(attr) if attr.kind() == v1::FileKind::Directory => {
+                self.hold_to_defer(&[ino]).await
+            }
+            Some(attr) if attr.nlink == 1 => self.hold_to_defer(&[attr.parent]).await,
+            _ => {}
+        }
+    }
+
+    /// Before a directory is removed. Only its holder knows that it is empty, and a removal that is
+    /// not deferred costs the delegation of `parent`.
+    pub(crate) async fn hold_to_remove(self: &Arc<Self>, parent: u64, name: &[u8]) {
+        let entry = self.cx.coherence.ahead.lock().pins.get(parent, name);
+        if let Some(entry) = entry.filter(|it| it.kind == v1::FileKind::Directory) {
+            self.hold_to_defer(&[entry.ino]).await;
         }
     }
 
     /// Before names are made in these directories.
     pub(crate) async fn hold_if_busy(&self, directories: &[u64]) {
-        let (ahead, now) = (&self.cx.coherence.ahead, Instant::now());
-        if ahead.lock().wishes.change_begins(now) < self.cx.options.burst_changes {
+        if self.change_begins() {
+            for &ino in directories.iter().filter(|it| Ino(**it) != Ino::ROOT) {
+                self.hold_if_it_pays(ino).await;
+            }
+        }
+    }
+
+    /// A program begins to list a directory. A delegation that is on its way brings the listing.
+    pub(crate) async fn listing_begins(&self, ino: u64) {
+        let ahead = &self.cx.coherence.ahead;
+        ahead.lock().wishes.tree.listed(ino, Instant::now());
+        self.await_request(ino).await;
+    }
+
+    pub(crate) fn cached_attr(&self, ino: u64) -> Option<v1::Attr> {
+        Some(self.cx.coherence.cache.attr(ino)?.0)
+    }
+
+    /// Counts a change, and returns whether the mount is busy enough to ask for directories.
+    fn change_begins(&self) -> bool {
+        let mut state = self.cx.coherence.ahead.lock();
+        state.wishes.change_begins(Instant::now()) >= self.cx.options.burst_changes
+    }
+
+    async fn await_request(&self, ino: u64) {
+        let ahead = &self.cx.coherence.ahead;
+        if ahead.lock().wishes.is_asked(ino) {
+            let ended = ahead.until(|state| (!state.wishes.is_asked(ino)).then_some(()));
+            // The caller can do without it, and has a deadline of its own.
+            if tokio::time::timeout(REQUEST_WAIT, ended).await.is_ok() {
+                ahead.lock().wishes.waited(Instant::now());
+            }
+        }
+    }
+
+    async fn hold_if_it_pays(&self, ino: u64) {
+        let ahead = &self.cx.coherence.ahead;
+        // A change that overtook the request would make its listing useless.
+        self.await_request(ino).await;
+        if ahead.lock().is_leased(ino) || self.holds_undeferred(ino) || !self.cx.trusted() {
             return;
         }
-        for &ino in directories {
-            if ahead.lock().is_leased(ino) || self.holds_undeferred(ino) || !self.cx.trusted() {
-                continue;
-            }
-            // The answer to the last change has told it.
-            let Some((attr, _)) = self.cx.coherence.cache.attr(ino) else {
-                continue;
-            };
-            if !ahead.lock().wishes.asks_for(ino, attr.size, now) {
-                continue;
-            }
-            if let Err(error) = self.hold_directory(ino).await {
-                // The change meets the same trouble, and tells its program.
-                tracing::debug!(ino, %error, "cannot request a directory delegation");
-            }
+        // The answer to the last change has told it.
+        let Some(attr) = self.cached_attr(ino) else {
+            return;
+        };
+        if ahead.lock().wishes.asks_for(ino, attr.size, Instant::now()) {
+            self.request(ino).await;
+            ahead.lock().wishes.waited(Instant::now());
+        }
+    }
+
+    /// Requests the next directories of a walk in the background.
+    fn hold_ahead(self: &Arc<Self>) {
+        let (ahead, cached) = (&self.cx.coherence.ahead, |it| self.cached_attr(it));
+        let requests = ahead.lock().requests_ahead(Instant::now(), cached);
+        for ino in requests {
+            let outbox = self.clone();
+            self.cx.spawn_until_stop(async move {
+                outbox.request(ino).await;
+                outbox.cx.coherence.ahead.lock().requested_ahead(ino);
+                outbox.hold_ahead();
+            });
+        }
+    }
+
+    async fn request(&self, ino: u64) {
+        // It is rare, and would enlarge the future of every change.
+        if let Err(error) = Box::pin(self.hold_directory(ino)).await {
+            // The change meets the same trouble, and tells its program.
+            tracing::debug!(ino, %error, "cannot request a directory delegation");
         }
     }
 
@@ -110,23 +201,33 @@ impl Outbox {
                 session.return_directory(Ino(ino));
             }
             state.wishes.asked_for(ino);
+            ahead.wake();
         }
         self.settled(&[ino]).await?;
         let (generation, listing) = (cache.generation(), cache.listing(ino));
         let (mut pages, mut entries, mut after) = (Vec::new(), 0, 0);
-        let listed_at = loop {
-            let Some((page, at)) = session.hold_page_on_terms(Ino(ino), after).await? else {
+        let busy = ahead.lock().wishes.busy_for(Instant::now());
+        let (listed, listed_at) = loop {
+            let Some((page, at)) = session.hold_page_in_burst(Ino(ino), after, busy).await? else {
                 return Ok(());
             };
             self.cx.keep_page(generation, ino, &page, at);
             entries += page.entries.len();
-            let next = next_cookie(&page);
+            let (next, directory) = (next_cookie(&page), page.dir);
             pages.push((page, at));
             match next {
                 _ if entries > ENTRIES_MAX => return Ok(()),
                 Some(next) => after = next,
-                None => break at,
+                None => break (directory, at),
             }
+        };
+        let returned = ahead.until(|state| state.returning().is_empty().then_some(()));
+        if tokio::time::timeout(RETURNS_WAIT, returned).await.is_err() {
+            return Ok(());
+        }
+        // The listing of its parent may have shown it at a later position.
+        let is_unchanged = |(attr, at): (v1::Attr, Position)| {
+            at == listed_at || at > listed_at && Some(attr) == listed
         };
         // Under the lock: a recall, or the loss of the stream, is either seen here or finds the directory leased.
         let mut state = ahead.lock();
@@ -134,14 +235,13 @@ impl Outbox {
             && self.cx.trusted()
             && session.id() == self.cx.session().id()
             && session.holds_directory(Ino(ino))
-            && cache.attr(ino).is_some_and(|(_, at)| at == listed_at);
+            && cache.attr(ino).is_some_and(is_unchanged);
         if is_current && !self.cx.options.defer_names {
             cache.listed(generation, ino, listing);
             self.undeferred.lock().insert(ino, true);
         } else if is_current && state.held(session.id(), pages) {
             tracing::debug!(ino, entries, "acquired a directory delegation");
             ahead.work.notify_one();
-            ahead.wake();
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Operations of a session: reads, opens, locks and mutations, typed.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -374,7 +374,7 @@ impl Session {
         ino: Ino,
         after: u64,
     ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
-        self.ask_to_hold(ino, after, false).await
+        self.ask_to_hold(ino, after, false, None).await
     }
 
     /// Like [`Session::hold_page`], for a caller that heeds the page's `terms`.
@@ -383,7 +383,18 @@ impl Session {
         ino: Ino,
         after: u64,
     ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
-        self.ask_to_hold(ino, after, true).await
+        self.ask_to_hold(ino, after, true, None).await
+    }
+
+    /// Like [`Session::hold_page_on_terms`], for a caller that may have been `busy` for some time.
+    #[doc(hidden)]
+    pub async fn hold_page_in_burst(
+        &self,
+        ino: Ino,
+        after: u64,
+        busy: Option<Duration>,
+    ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
+        self.ask_to_hold(ino, after, true, busy).await
     }
 
     /// Waits for a time slice of a directory's delegation, and returns the first page of the names
@@ -413,6 +424,7 @@ impl Session {
         ino: Ino,
         after: u64,
         accepts_terms: bool,
+        busy: Option<Duration>,
     ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
         let ask = v1::ReadDir {
             ino: ino.0,
@@ -420,6 +432,7 @@ impl Session {
             entries_max: HELD_ENTRIES,
             plus: true,
             hold: true,
+            busy_ms: busy.map(|it| u32::try_from(it.as_millis()).unwrap_or(u32::MAX)),
             accepts_terms,
             ..Default::default()
         };

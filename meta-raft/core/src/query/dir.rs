@@ -65,7 +65,7 @@ pub fn read_dir(
         entries: Vec::new(),
         end: true,
         dir: Some(dir.attr(ino)),
-        terms: None,
+        ..v1::DirPage::default()
     };
     if dir.nlink == 0 {
         return Ok(page);

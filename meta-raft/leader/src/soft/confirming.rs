@@ -40,15 +40,9 @@ impl Outdates {
             ) if name.starts_with(b"system.posix_acl_") => {
                 Self::Known(vec![Cached::Permissions(*ino)])
             }
-            // A batch changes delegated directories, whose leases ended before the grant.
+            // What a batch changes has left the caches before the grant: see `Soft::cover`.
             _ => Self::Nothing,
         }
-    }
-
-    /// The holder will change names and permissions without asking.
-    pub(crate) fn by_delegating(directories: &[u64]) -> Self {
-        let both = |&ino: &u64| [Cached::Names(ino), Cached::Permissions(ino)];
-        Self::Known(directories.iter().flat_map(both).collect())
     }
 
     fn names_in(directories: &[u64]) -> Self {

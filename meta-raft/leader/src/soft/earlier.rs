@@ -97,6 +97,6 @@ fn takes_away(change: &v1::Change) -> bool {
         Some(Change::Create(_) | Change::Link(_)) | None => false,
         Some(Change::Rename(_)) => change.replaces != Some(0),
         Some(Change::SetAttr(set)) => !set.keep_ctime,
-        Some(Change::Unlink(_)) => true,
+        Some(Change::Unlink(_) | Change::Commit(_)) => true,
     }
 }

@@ -66,10 +66,42 @@ impl Soft {
         ino: u64,
         now: Instant,
     ) -> bool {
+        self.may_hold_after((session, stream), ino, ALONE_FOR, now)
+    }
+
+    /// Like [`Soft::may_hold_directory`], for a session that may have been `busy` for some time.
+    /// Whoever has not used the directory in that time has probably finished. If the session has
+    /// to ask again soon, that guess was wrong, and repeating it would pass the directory to and fro.
+    pub(crate) fn may_hold_in_burst(
+        &mut self,
+        (session, stream): (u64, StreamId),
+        ino: u64,
+        busy: Option<Duration>,
+        now: Instant,
+    ) -> bool {
+        self.tick(now);
+        match busy.filter(|_| !self.directory_grants.contains_key(&(session, ino))) {
+            Some(busy) => self.may_hold_after((session, stream), ino, busy.min(ALONE_FOR), now),
+            None => self.may_hold_directory((session, stream), ino, now),
+        }
+    }
+
+    /// The session has got a directory that it asked for.
+    pub(crate) fn directory_granted(&mut self, session: u64, ino: u64, now: Instant) {
+        self.directory_grants.insert((session, ino), now);
+    }
+
+    fn may_hold_after(
+        &self,
+        (session, stream): (u64, StreamId),
+        ino: u64,
+        alone_for: Duration,
+        now: Instant,
+    ) -> bool {
         // Who has not come back may have anything open.
         self.grace.is_over(now)
             && self.grants(session, FileKind::Directory)
-            && !self.interest.is_asked_about(ino, stream, ALONE_FOR)
+            && !self.interest.is_asked_about(ino, stream, alone_for)
             && !self.recalls.is_wanted_against(session, ino)
     }
 

@@ -81,8 +81,8 @@ impl Soft {
 
     fn may_have_changed(&self, since: Position, is_concerned: impl Fn(u64) -> bool) -> bool {
         let later = self.recent.iter().rev();
-        let mut later = later.take_while(|(seq, _)| *seq > since.seq);
-        self.has_forgotten(since) || later.any(|(_, effects)| effects.inos().any(&is_concerned))
+        let mut later = later.take_while(|it| it.seq > since.seq);
+        self.has_forgotten(since) || later.any(|it| it.effects.inos().any(&is_concerned))
     }
 
     /// Recalls the leases of an inode that has not changed, so nobody waits.
@@ -128,7 +128,7 @@ impl Soft {
         let mut by = command.session;
         match &command.op {
             Some(Op::Hold(hold)) => by = hold.session,
-            Some(Op::Relocate(relocate)) => {
+            Some(Op::Relocate(relocate)) if !relocate.moves.is_empty() => {
                 // The old extents stay readable for a while, but a lease can last for ever.
                 self.relocated = applied.position;
                 for moved in &relocate.moves {
@@ -160,12 +160,11 @@ impl Soft {
 
     /// Recalls the leases of the files that the holder of a directory is about to be told it may
     /// change without asking.
-    pub(crate) fn cover_files(&mut self, holder: u64, page: &v1::DirPage, now: Instant) {
+    pub(super) fn recall_covered(&mut self, holder: u64, page: &v1::DirPage, now: Instant) {
         let is_covered = |it: &&v1::DirEntry| it.held && it.kind() == FileKind::File;
         for entry in page.entries.iter().filter(is_covered) {
             let send = recaller(&self.sessions, &self.streams, now);
-            let (inos, by) = (std::iter::once(entry.ino), (holder, Barrier::default()));
-            self.read_leases.change(inos, by, now, send);
+            self.read_leases.cover(entry.ino, holder, now, send);
         }
     }
 

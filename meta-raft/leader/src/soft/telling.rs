@@ -1,15 +1,16 @@
 //! What clients were told, what changed, and how the two are kept in one order.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FsError, command::Op};
 
-use super::{Makes, RECENT_MAX, Soft, Telling, Wake};
+use super::covering::files_in;
+use super::{Makes, RECENT_MAX, Recent, Soft, Telling, Wake};
 use crate::Pinned;
-use crate::interest::{Effects, StreamId, Told, everything};
+use crate::interest::{Effects, StreamId, Told, What, everything};
 use crate::observer::AppliedItem;
 use crate::outbox::{Outbox, Outgoing};
 use crate::read_leases::Reader;
@@ -21,6 +22,7 @@ impl Soft {
         let command: &v1::Command = &applied.command;
         let position = applied.position;
         self.seen = self.seen.max(position);
+        self.tick(now);
         let by = self.stream_of(command.session);
         let distant = self.recall_ahead(applied, now);
         let send = invalidator(&self.streams, position);
@@ -51,7 +53,16 @@ impl Soft {
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();
         }
-        self.recent.push_back((position.seq, effects));
+        let holder = match &command.op {
+            Some(Op::Hold(hold)) => self.stream_of(hold.session),
+            Some(Op::Batch(_)) => by,
+            _ => None,
+        };
+        self.recent.push_back(Recent {
+            seq: position.seq,
+            effects,
+            holder,
+        });
         if self.mirror {
             return Wake::default();
         }
@@ -96,19 +107,20 @@ impl Soft {
                 }
             }
             let reap = reply.orphaned || !reply.orphans.is_empty() || unnamed || wake.reap;
-            let work = matches!(
-                command.op,
-                Some(
-                    Op::Commit(_)
-                        | Op::SetAttr(_)
-                        | Op::Fallocate(_)
-                        | Op::CopyRange(_)
-                        | Op::RemoveTree(_)
-                        | Op::Rename(_)
-                        | Op::QuotaSet(_)
-                        | Op::QuotaRemove(_)
-                )
-            );
+            let work = !reply.files.is_empty()
+                || matches!(
+                    command.op,
+                    Some(
+                        Op::Commit(_)
+                            | Op::SetAttr(_)
+                            | Op::Fallocate(_)
+                            | Op::CopyRange(_)
+                            | Op::RemoveTree(_)
+                            | Op::Rename(_)
+                            | Op::QuotaSet(_)
+                            | Op::QuotaRemove(_)
+                    )
+                );
             return Wake { reap, work };
         }
         match &command.op {
@@ -190,7 +202,7 @@ impl Soft {
     /// Whether some effects after `position` are no longer known.
     pub(super) fn has_forgotten(&self, position: Position) -> bool {
         let oldest = self.recent.front();
-        self.seen > position && oldest.is_none_or(|(seq, _)| *seq > position.seq + 1)
+        self.seen > position && oldest.is_none_or(|it| it.seq > position.seq + 1)
     }
 
     /// Queues the answer of a read at `position`, with what changed since for what it tells.
@@ -204,6 +216,7 @@ impl Soft {
         if self.seen < position {
             return Telling::TooEarly;
         }
+        self.tick(Instant::now());
         if let Some(response) = response.as_mut().filter(|it| it.read_lease) {
             // The inode that a read names is the first that it tells of.
             let session = self.streams.get(&stream).map(|(session, _)| *session);
@@ -231,13 +244,35 @@ impl Soft {
                 changed_at(position.seq + 1, everything(told.ino, told.what));
             }
         }
-        if !told.is_empty() {
-            for (seq, effects) in self.recent.iter().rev() {
-                if *seq <= position.seq {
-                    break;
+        if !told.is_empty() && position < seen {
+            // The stream has heard of the changes of other inodes when they were applied.
+            let inos: HashSet<u64> = told.iter().map(|it| it.ino).collect();
+            let body = response.as_ref().and_then(|it| it.body.as_ref());
+            let is_grant =
+                matches!(body, Some(v1::response::Body::DirPage(it)) if it.covers_attributes);
+            let later = self.recent.iter().rev();
+            for Recent {
+                seq,
+                effects,
+                holder,
+            } in later.take_while(|it| it.seq > position.seq)
+            {
+                let is_own = *holder == Some(stream);
+                // A holder corrects its caches after its batches. It would take an invalidation
+                // for another mount's change, and return the subdirectories that it works in.
+                if is_own && is_grant {
+                    continue;
                 }
-                self.interest
-                    .change_for(stream, effects, |message| changed_at(*seq, message));
+                self.interest.change_for(stream, effects, |message| {
+                    if inos.contains(&message.ino) {
+                        changed_at(*seq, message);
+                    }
+                });
+                // `Soft::cover` may already have passed over this stream, which was not told yet.
+                let delegated = effects.delegated().filter(|_| !is_own);
+                for ino in delegated.flat_map(|directory| files_in(directory, body)) {
+                    changed_at(*seq, everything(ino, What::ATTR));
+                }
             }
         }
         if let Some(mut response) = response.take() {
@@ -257,7 +292,7 @@ fn invalidate(outbox: &Outbox, at: Position, mut message: v1::Invalidation) {
 }
 
 /// Sends invalidations as of `at` to streams that are still there.
-fn invalidator(
+pub(super) fn invalidator(
     streams: &HashMap<StreamId, (u64, Outbox)>,
     at: Position,
 ) -> impl Fn(StreamId, v1::Invalidation) + Copy {

@@ -14,6 +14,7 @@ use crate::locks::tests::ticket;
 use crate::observer::AppliedItem;
 use crate::outbox::{Frames, outbox};
 
+mod covering;
 mod holding;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -16,7 +16,6 @@ use crate::hub::VolumeSessions;
 use crate::outbox::Outgoing;
 use crate::reads::Answer;
 use crate::recalls::{Returned, at_once, queries};
-use crate::soft::confirming::Outdates;
 use crate::{Failed, ProposeError};
 
 /// Longest that new settings wait for directories: less than a command waits for its answer.
@@ -173,9 +172,10 @@ impl SessionStream {
                     };
                     let may_hold = Ino(ask.ino) != Ino::ROOT
                         && self.fence_admits(ask.accepts_terms)?
-                        && volume.soft().may_hold_directory(
+                        && volume.soft().may_hold_in_burst(
                             (session, stream),
                             ask.ino,
+                            ask.busy_ms.map(|ms| Duration::from_millis(ms.into())),
                             Instant::now(),
                         );
                     if !(may_hold && leader.records().snapshot_view(may_defer)?) {
@@ -212,9 +212,13 @@ impl SessionStream {
                 *grant = reply.position.unwrap_or_default().seq;
             }
         }
-        if !directories.is_empty() {
-            let outdates = Outdates::by_delegating(&directories);
-            volume.caches_dropped(session, outdates).await;
+        for ino in directories
+            .into_iter()
+            .filter(|it| reply.holds.contains(it))
+        {
+            volume
+                .soft()
+                .directory_granted(session, ino, Instant::now());
         }
         Ok(true)
     }

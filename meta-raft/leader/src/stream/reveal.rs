@@ -15,7 +15,7 @@ use crate::soft::Soft;
 
 impl SessionStream {
     /// Sends answers that were read at `position`. Returns the futures that send those which have
-    /// to wait for read leases. `is_shared` says whether they were checked for delegations.
+    /// to wait for other clients. `is_shared` says whether they were checked for delegations.
     pub(super) async fn reveal(
         &self,
         mut ready: Vec<(Read, Answer)>,
@@ -32,7 +32,14 @@ impl SessionStream {
             let is_checked = is_shared || !soft.has_other_holders(self.session);
             for (read, answer) in &mut ready {
                 answer.response.read_lease = is_checked && may_be_reused(read, answer);
-                barriers.push(self.barrier(&mut soft, read, answer, now));
+                let is_delegated = answer.response.write_lease != 0;
+                let covered = match (&read.body, &mut answer.response.body) {
+                    (Body::ReadDir(ask), Some(response::Body::DirPage(page))) if is_delegated => {
+                        Some(soft.cover((self.session, ask.ino), page, now))
+                    }
+                    _ => None,
+                };
+                barriers.push((self.barrier(&soft, read, answer, now), covered));
             }
         }
         let by_id = ready.into_iter().map(|(read, answer)| (read.id, answer));
@@ -40,12 +47,15 @@ impl SessionStream {
         let records = self.leader.records();
         records.tell_elsewhere(volume.id, &mut answers)?;
         let (mut prompt, mut delayed) = (Vec::with_capacity(answers.len()), Vec::new());
-        for (answer, barrier) in answers.into_iter().zip(barriers) {
-            if barrier.is_empty() {
+        for (answer, (barrier, covered)) in answers.into_iter().zip(barriers) {
+            if barrier.is_empty() && covered.is_none() {
                 prompt.push(answer);
                 continue;
             }
             delayed.push(async move {
+                if let Some(covered) = covered {
+                    covered.await;
+                }
                 barrier.passed().await;
                 volume.tell(self.stream, position, vec![answer]).await;
             });
@@ -54,12 +64,7 @@ impl SessionStream {
         Ok(delayed)
     }
 
-    fn barrier(&self, soft: &mut Soft, read: &Read, answer: &Answer, now: Instant) -> Barrier {
-        if let Some(response::Body::DirPage(page)) = &answer.response.body
-            && answer.response.write_lease != 0
-        {
-            soft.cover_files(self.session, page, now);
-        }
+    fn barrier(&self, soft: &Soft, read: &Read, answer: &Answer, now: Instant) -> Barrier {
         if !soft.read_leases.is_blocking() {
             return Barrier::default();
         }

@@ -1,17 +1,21 @@
 //! Directories that were there before: when it pays to ask for their leases, and what is known of them then.
 
+mod burst;
+mod listing;
+mod tree;
+
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{Position, SessionId};
+use heliofs_proto::ids::{Ino, Position, SessionId};
 use heliofs_proto::v1;
 use lru::LruCache;
 
+use self::burst::Burst;
+pub(super) use self::listing::Listing;
+use self::tree::Tree;
 use super::{Directory, Entries, Entry, NAMES_MAX, Node, State};
-
-/// Changes that begin no further apart belong to one burst.
-const BURST_GAP: Duration = Duration::from_millis(250);
 
 /// A directory is not asked for more often: somebody else may be at work there, or what is done there can't be answered ahead.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -19,6 +23,9 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Names of so many bytes are listed in about the time that one change waits for the cluster. A directory is asked for when as much
 /// time was spent waiting there as its listing takes: at worst that doubles it.
 const BYTES_PER_CHANGE: u64 = 1024;
+
+/// A directory with more bytes of names is not requested on a guess.
+const AHEAD_BYTES_MAX: u64 = 4 * BYTES_PER_CHANGE;
 
 /// A mount that has changed no name for this long has finished its work for now.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
@@ -39,8 +46,8 @@ struct Counted {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Wishes {
-    /// When the last change began, and how many there were in its burst.
-    burst: Option<(Instant, u32)>,
+    burst: Option<Burst>,
+    pub(crate) tree: Tree,
     /// A directory was granted in this burst: it goes through a tree, and the next one is asked for at its first change.
     walks: bool,
     counted: LruCache<u64, Counted>,
@@ -54,6 +61,7 @@ impl Default for Wishes {
     fn default() -> Self {
         Self {
             burst: None,
+            tree: Tree::default(),
             walks: false,
             counted: LruCache::new(COUNTED_MAX),
             proposed: HashMap::new(),
@@ -63,25 +71,59 @@ impl Default for Wishes {
 }
 
 impl Wishes {
-    /// A change of names begins. Returns how many came before it in quick succession.
+    /// A change begins. Returns how many came before it in quick succession, weighted by their waits.
     pub(crate) fn change_begins(&mut self, now: Instant) -> u32 {
-        let before = match self.burst {
-            Some((last, count)) if now.saturating_duration_since(last) <= BURST_GAP => count,
-            _ => 0,
-        };
-        self.walks &= before > 0;
-        self.burst = Some((now, before.saturating_add(1)));
+        if !self.is_in_burst(now) {
+            (self.burst, self.walks) = (None, false);
+            self.tree.restart();
+        }
+        let burst = self.burst.get_or_insert_with(|| Burst::new(now));
+        let before = burst.changes;
+        (burst.last, burst.changes) = (now, before.saturating_add(1));
         before
+    }
+
+    /// Ends the burst. No request that is under way will lead to deferred operations.
+    pub(crate) fn cancel(&mut self) {
+        self.burst = None;
+        self.asked.values_mut().for_each(|quiet| *quiet = false);
+    }
+
+    fn is_in_burst(&self, now: Instant) -> bool {
+        self.burst.as_ref().is_some_and(|it| it.lasts(now))
+    }
+
+    /// A program has waited for a delegation until `now`, which is no pause.
+    pub(crate) fn waited(&mut self, now: Instant) {
+        if let Some(burst) = &mut self.burst {
+            burst.last = now;
+        }
+    }
+
+    /// See `ReadDir.busy_ms`.
+    pub(crate) fn busy_for(&self, now: Instant) -> Option<Duration> {
+        self.burst.as_ref()?.busy_for(now)
+    }
+
+    /// Whether a request for the directory is under way.
+    pub(crate) fn is_asked(&self, ino: u64) -> bool {
+        self.asked.contains_key(&ino)
     }
 
     /// A change of a burst is about to wait in a directory whose names have `size` bytes. `true`: ask for it first, and then call
     /// [`Wishes::asked_for`].
     pub(crate) fn asks_for(&mut self, ino: u64, size: u64, now: Instant) -> bool {
         let counted = self.counted.get_or_insert_mut(ino, Counted::default);
-        counted.changes += 1;
+        counted.changes += u64::from(self.burst.as_ref().map_or(1, Burst::weight));
         let pays = counted.changes > u64::from(!self.walks) + size / BYTES_PER_CHANGE;
+        pays && self.ask(ino, now)
+    }
+
+    /// Begins a request, unless it is too early or something else is under way in the directory.
+    fn ask(&mut self, ino: u64, now: Instant) -> bool {
+        let counted = self.counted.get_or_insert_mut(ino, Counted::default);
         let is_due = counted.asked.is_none_or(|asked| now >= asked + ASK_EVERY);
-        if !pays || !is_due || self.proposed.contains_key(&ino) || self.asked.contains_key(&ino) {
+        if !is_due || self.proposed.contains_key(&ino) || self.asked.contains_key(&ino) {
             return false;
         }
         (counted.changes, counted.asked) = (0, Some(now));
@@ -96,6 +138,9 @@ impl Wishes {
 
     /// A command that names these directories goes the usual way, so that a listing may lack what it does; or they are on their way back.
     pub(crate) fn proposing(&mut self, directories: &[u64]) {
+        if let Some(burst) = &mut self.burst {
+            burst.wait_begins(Instant::now());
+        }
         for ino in directories {
             *self.proposed.entry(*ino).or_default() += 1;
             self.asked.entry(*ino).and_modify(|quiet| *quiet = false);
@@ -104,6 +149,9 @@ impl Wishes {
 
     /// … and has ended.
     pub(crate) fn proposed(&mut self, directories: &[u64]) {
+        if let Some(burst) = &mut self.burst {
+            burst.wait_ends(Instant::now());
+        }
         for ino in directories {
             match self.proposed.get_mut(ino) {
                 Some(count) if *count > 1 => *count -= 1,
@@ -114,11 +162,74 @@ impl Wishes {
 }
 
 impl State {
+    /// The burst changes what exists in a directory. If that is part of a walk, the directories
+    /// around it become candidates for [`State::requests_ahead`].
+    pub(crate) fn walks_through(&mut self, ino: u64, cached: impl Fn(u64) -> Option<v1::Attr>) {
+        let Some(burst) = &self.wishes.burst else {
+            return;
+        };
+        let nodes = &self.nodes;
+        let parent_of = |ino: u64| {
+            let attr = nodes
+                .get(&ino)
+                .and_then(|it| it.attr)
+                .or_else(|| cached(ino))?;
+            Some(attr.parent).filter(|it| *it != Ino::ROOT.0)
+        };
+        let path = self.wishes.tree.changed(ino, burst.began, parent_of);
+        let below = path.iter().flat_map(|it| self.subdirectories(*it));
+        let near = path.iter().copied().chain(below).collect();
+        self.wishes.tree.offer(near, true);
+    }
+
+    fn subdirectories(&self, ino: u64) -> Vec<u64> {
+        let directory = self.directories.get(&ino);
+        directory.map_or_else(Vec::new, |it| it.listing.subdirectories.clone())
+    }
+
+    /// Begins the requests that are due ahead of a walk. Each ends with [`Wishes::asked_for`] and
+    /// [`State::requested_ahead`]. What is delegated to another mount is not `cached`.
+    pub(crate) fn requests_ahead(
+        &mut self,
+        now: Instant,
+        cached: impl Fn(u64) -> Option<v1::Attr>,
+    ) -> Vec<u64> {
+        let mut requests = Vec::new();
+        while self.wishes.is_in_burst(now)
+            && let Some(ino) = self.wishes.tree.candidate()
+        {
+            let is_small = cached(ino).is_some_and(|it| it.nlink > 0 && it.size <= AHEAD_BYTES_MAX);
+            if is_small && !self.is_known(ino) && self.wishes.ask(ino, now) {
+                self.wishes.tree.request_begins(ino);
+                requests.push(ino);
+            }
+        }
+        requests
+    }
+
+    pub(crate) fn requested_ahead(&mut self, ino: u64) {
+        let below = self.subdirectories(ino);
+        self.wishes.tree.request_ends();
+        self.wishes.tree.offer(below, false);
+    }
+
+    /// After a burst, returns what was requested ahead in vain. Wake the task that does that.
+    pub(crate) fn give_back_unused(&mut self, now: Instant) {
+        if !self.wishes.is_in_burst(now) {
+            let mut unused = self.wishes.tree.take_unused();
+            unused.retain(|it| self.is_leased(*it));
+            self.give_back(unused);
+        }
+    }
+
     /// Returns the directories below those that were recalled, if this mount is idle. Whoever
     /// looks at a finished tree is likely to walk it, and would wait for one recall after another.
     pub(crate) fn give_back_idle_below(&mut self, recalled: &HashSet<u64>, now: Instant) {
-        let is_busy = |(last, _): (Instant, u32)| now < last + IDLE_AFTER;
-        if recalled.is_empty() || self.wishes.burst.is_some_and(is_busy) || !self.is_settled() {
+        let is_busy = |burst: &Burst| now < burst.last + IDLE_AFTER;
+        if recalled.is_empty()
+            || self.wishes.burst.as_ref().is_some_and(is_busy)
+            || !self.is_settled()
+        {
             return;
         }
         let is_below = |ino: &u64| {
@@ -151,6 +262,7 @@ impl State {
             used: self.uses,
             was_shared: true,
             terms: terms.unwrap_or_default(),
+            listing: Listing::of(&pages),
         };
         let mut entries = Entries::new();
         for (page, at) in pages {
@@ -178,6 +290,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use super::burst::BURST_GAP;
     use super::*;
 
     #[test]
