@@ -317,3 +317,38 @@ fn volumes_return_to_their_meta_stores_whichever_of_them_were_lost() {
         assert!(!accepts(&second, &revoked), "{lost:?}");
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn small_writes_are_recovered_from_before_and_after_their_move() {
+    let mut cluster = one_node();
+    cluster.format_file(
+        VOLUME,
+        &["--deletion-grace", "0s", "--backup-retention", "1h"],
+    );
+    let (url, bucket) = (cluster.volume_url(VOLUME), bucket(&cluster));
+    let (mount, data) = (cluster.mount(VOLUME), noise(20_000, 1));
+    for name in ["stays", "removed"] {
+        store(&mount.join(name), &data);
+    }
+    mark(&cluster, "inline");
+    cluster.run(&["compact", &url]).success();
+    mark(&cluster, "moved");
+    fs::remove_file(mount.join("removed")).unwrap();
+    mount.unmount();
+    cluster
+        .run(&["compact", &url, "--live-percent", "99"])
+        .success();
+    cluster.run(&["gc", &url, "--delete"]).success();
+    mark(&cluster, "last");
+
+    cluster.wipe();
+    recover(&cluster, &bucket, &[]).success();
+    assert!(fs::read(cluster.mount(VOLUME).join("stays")).unwrap() == data);
+    for at in ["inline", "moved"] {
+        assert!(
+            fs::read(mount_at(&cluster, at).join("removed")).unwrap() == data,
+            "{at}"
+        );
+    }
+}

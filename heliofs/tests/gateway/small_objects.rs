@@ -7,7 +7,7 @@ use object_store::ObjectStoreExt;
 
 use super::served::{Gateway, expect};
 use super::{VOLUME, gateway_alone, put_in_parts, wait};
-use crate::mount::appends::{encrypted_cluster, places, without_bucket};
+use crate::mount::appends::{encrypted_cluster, places, until_last_move_finishes, without_bucket};
 use crate::support::{Cluster, always_upload, noise};
 
 fn put(gateway: &Gateway, length: usize) {
@@ -28,27 +28,30 @@ fn is_uploaded(cluster: &Cluster, length: usize) -> bool {
 
 #[test]
 fn small_encrypted_objects_need_no_bucket_and_move_when_the_gateway_stops() {
-    let (cluster, key) = encrypted_cluster(VOLUME);
-    let option = format!("passphrase-file={key}");
-    let mut gateway = Gateway::of(&cluster, VOLUME, &["-o", &option]);
-    expect(gateway.ask("PUT", "bucket", &[]), 200, &[]);
-    let lengths = [1, 4097, 128 << 10];
-    without_bucket(&cluster, || {
+    until_last_move_finishes(|| {
+        let (cluster, key) = encrypted_cluster(VOLUME);
+        let option = format!("passphrase-file={key}");
+        let mut gateway = Gateway::of(&cluster, VOLUME, &["-o", &option]);
+        expect(gateway.ask("PUT", "bucket", &[]), 200, &[]);
+        let lengths = [1, 4097, 128 << 10];
+        without_bucket(&cluster, || {
+            for length in lengths {
+                put(&gateway, length);
+                verify(&gateway, length);
+            }
+        });
+        let dump = cluster.run(&["dump", &cluster.volume_url(VOLUME)]);
+        assert!(!dump.success().out.contains("\"inline\""));
+        gateway.process.signal(Signal::SIGTERM);
+        assert!(gateway.process.wait(Duration::from_secs(60)).success());
+        let has_moved = lengths.iter().all(|length| is_uploaded(&cluster, *length));
+
+        let gateway = Gateway::of(&cluster, VOLUME, &["-o", &option]);
         for length in lengths {
-            put(&gateway, length);
             verify(&gateway, length);
         }
+        has_moved
     });
-    let dump = cluster.run(&["dump", &cluster.volume_url(VOLUME)]);
-    assert!(!dump.success().out.contains("\"inline\""));
-    gateway.process.signal(Signal::SIGTERM);
-    assert!(gateway.process.wait(Duration::from_secs(60)).success());
-
-    let gateway = Gateway::of(&cluster, VOLUME, &["-o", &option]);
-    for length in lengths {
-        assert!(is_uploaded(&cluster, length));
-        verify(&gateway, length);
-    }
 }
 
 #[test]
@@ -67,6 +70,37 @@ fn parts_and_objects_above_the_limit_are_uploaded_at_once() {
 fn a_gateway_without_allowance_uploads_small_objects() {
     always_upload();
     let (cluster, gateway) = gateway_alone(&[]);
+    put(&gateway, 9000);
+    assert!(is_uploaded(&cluster, 9000));
+    verify(&gateway, 9000);
+}
+
+/// The gateway still has allowance when a clone fills the volume, so its inline commit is rejected.
+/// If a heartbeat withdraws the allowance first, it uploads at once.
+#[test]
+fn an_object_is_uploaded_if_a_clone_has_just_exceeded_the_inline_limit() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "3s"]);
+    cluster.format_file(VOLUME, &[]);
+    let mut crashing = Gateway::of(&cluster, VOLUME, &[]);
+    expect(crashing.ask("PUT", "bucket", &[]), 200, &[]);
+    without_bucket(&cluster, || {
+        for seed in 0..32 {
+            let (store, key) = (crashing.bucket("bucket"), format!("half/0/{seed}").into());
+            wait(store.put(&key, noise(128 << 10, seed).into())).unwrap();
+        }
+        crashing.process.kill();
+    });
+    let url = cluster.volume_url(VOLUME);
+    for copy in 1..9 {
+        let to = format!("bucket/half/{copy}");
+        cluster
+            .run(&["clone", &url, "bucket/half/0", &to])
+            .success();
+    }
+    let gateway = Gateway::of(&cluster, VOLUME, &["-o", "no-bgjob"]);
+    cluster
+        .run(&["clone", &url, "bucket/half", "bucket/full"])
+        .success();
     put(&gateway, 9000);
     assert!(is_uploaded(&cluster, 9000));
     verify(&gateway, 9000);

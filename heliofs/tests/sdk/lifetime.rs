@@ -6,6 +6,7 @@ use futures::FutureExt;
 use heliofs_sdk::{ErrorKind, Volume};
 
 use super::{VOLUME, cluster, config, eventually, kind, open, open_with};
+use crate::mount::appends::{places, until_last_move_finishes, without_bucket};
 use crate::support::odd_s3::{Habit, OddS3};
 use crate::support::{Cluster, Outage, Relay, noise};
 
@@ -58,6 +59,21 @@ async fn closing_a_volume_flushes_its_open_files() {
     let reader = open(&cluster).await;
     assert_eq!(reader.read("open").await.unwrap(), "buffered");
     reader.close().await.unwrap();
+}
+
+#[test]
+fn closing_a_volume_moves_its_inline_data() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    until_last_move_finishes(|| {
+        let (cluster, data) = (cluster(&[]), noise(9000, 1));
+        let volume = runtime.block_on(open(&cluster));
+        without_bucket(&cluster, || {
+            runtime.block_on(async { volume.write("small", data).await.unwrap() });
+        });
+        runtime.block_on(async move { volume.close().await.unwrap() });
+        let places = places(&cluster, VOLUME, "/small");
+        places.iter().all(|(segment, _)| *segment != 0)
+    });
 }
 
 /// A cluster whose volume has the directory `small`, with a quota of 256 KiB.
