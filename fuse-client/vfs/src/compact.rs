@@ -167,6 +167,7 @@ impl Compactor<'_> {
                 segments: segments.to_vec(),
                 from_ino: from.0,
                 from_offset: from.1,
+                omits_kept: false,
             });
             let Answer::Extents(page) = self.session.maintain(ask).await? else {
                 return Err(CompactError::Answer);

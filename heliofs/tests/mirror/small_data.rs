@@ -4,7 +4,9 @@ use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
+use std::sync::mpsc;
 
+use crate::mount::appends::places;
 use crate::support::mirror::{Regions, VOLUME, assert_mirror_equal, catch_up, mirror_of, tree};
 use crate::support::{Cluster, Mount, noise, scratch};
 
@@ -60,8 +62,8 @@ fn kept_bytes(regions: &Regions) -> u64 {
     regions.copies()["kept_inline_bytes"].as_u64().unwrap()
 }
 
-/// Destroys the source region, and promotes the mirror. No file may be incomplete.
-fn fail_over(regions: &mut Regions, mut writer: Mount) {
+/// Destroys the source region, and promotes the mirror. Only these files may be incomplete.
+fn fail_over(regions: &mut Regions, mut writer: Mount, incomplete: &[&str]) {
     regions.source.kill_node(0);
     writer.process.kill();
     fs::rename(regions.bucket("source"), regions.bucket("lost")).unwrap();
@@ -75,8 +77,15 @@ fn fail_over(regions: &mut Regions, mut writer: Mount) {
         "--i-know-the-source-is-dead",
         "--json",
     ];
-    let promoted = regions.mirror.run(&promote).success().json();
-    assert_eq!(promoted["incomplete_files"], 0, "{promoted}");
+    for more in [&["--dry-run"][..], &[]] {
+        let command = [&promote[..], more].concat();
+        let report = regions.mirror.run(&command).success().json();
+        assert_eq!(
+            report["incomplete_file_names"],
+            serde_json::json!(incomplete),
+            "{report}"
+        );
+    }
     assert_eq!(kept_bytes(regions), 0);
 }
 
@@ -105,7 +114,7 @@ fn lose_the_source_bucket(mirror_nodes: usize, format: &[&str], key: &[&str]) {
     drop(table);
 
     // A log has moved records, inline records, and records that may not have reached the mirror.
-    let log = noise(30 * RECORD, 1);
+    let log = noise(1000 * RECORD, 1);
     let (moved, applied) = (15 * RECORD, 20 * RECORD);
     append_synced(&writer.join("log"), &log[..moved]);
     compact(&regions.source, key);
@@ -115,8 +124,23 @@ fn lose_the_source_bucket(mirror_nodes: usize, format: &[&str], key: &[&str]) {
     assert_mirror_equal(&regions.source, &regions.mirror, VOLUME);
     assert!(kept_bytes(&regions) > 0);
     assert!(regions.objects("mirror").is_empty());
-    append_synced(&writer.join("log"), &log[applied..]);
-    fail_over(&mut regions, writer);
+    let mut file = File::options()
+        .append(true)
+        .open(writer.join("log"))
+        .unwrap();
+    let (rest, (synced, syncs)) = (log.slice(applied..), mpsc::channel());
+    let syncing = std::thread::spawn(move || {
+        // The writes are tiny, so that the file stays below its limit and nothing is uploaded.
+        for record in rest.chunks(10) {
+            file.write_all(record)?;
+            file.sync_data()?;
+            synced.send(()).unwrap();
+        }
+        std::io::Result::Ok(())
+    });
+    assert_eq!(syncs.iter().take(10).count(), 10);
+    fail_over(&mut regions, writer, &[]);
+    assert!(syncing.join().unwrap().is_err());
 
     let check = || {
         let reader = mount(&regions.mirror, key);
@@ -178,8 +202,35 @@ fn inline_data_is_kept_across_a_restart_until_its_segment_is_copied() {
     regions.mirror.kill_node(0);
     regions.mirror.start_node(0);
     catch_up(&regions.source, &regions.mirror, VOLUME);
-    fail_over(&mut regions, writer);
+    fail_over(&mut regions, writer, &[]);
     let reader = mount(&regions.mirror, &[]);
     assert!(fs::read(reader.join("log")).unwrap() == log);
+    reader.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn kept_data_is_restored_from_a_segment_that_also_has_uploaded_data() {
+    let mut regions = regions(1, &[]);
+    let writer = mount(&regions.source, &[]);
+    let data = noise(300_000, 3);
+    for (name, length) in [("kept", 30_000), ("uploaded", data.len())] {
+        let mut file = File::create(writer.join(name)).unwrap();
+        file.write_all(&data[..length]).unwrap();
+        file.sync_data().unwrap();
+    }
+    compact(&regions.source, &[]);
+    for name in ["kept", "uploaded"] {
+        let file = File::options().write(true).open(writer.join(name)).unwrap();
+        file.set_len(9000).unwrap();
+        file.sync_all().unwrap();
+    }
+    compact(&regions.source, &[]);
+    let segment = |path: &str| places(&regions.source, VOLUME, path)[0].0;
+    assert_eq!(segment("/kept"), segment("/uploaded"));
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    fail_over(&mut regions, writer, &["/uploaded"]);
+    let reader = mount(&regions.mirror, &[]);
+    assert!(fs::read(reader.join("kept")).unwrap() == data[..9000]);
     reader.unmount();
 }

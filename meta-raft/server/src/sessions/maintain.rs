@@ -98,7 +98,23 @@ pub(super) async fn serve(
         Ask::FindExtents(ask) => {
             let wanted: BTreeSet<SegmentId> = ask.segments.iter().copied().map(SegmentId).collect();
             let from = (Ino(ask.from_ino), ask.from_offset);
-            let placed = state.snapshot_view(|view| query::extents_of(view, id, from, &wanted))?;
+            let mut placed =
+                state.snapshot_view(|view| query::extents_of(view, id, from, &wanted))?;
+            if ask.omits_kept
+                && state
+                    .copy_state(id)
+                    .is_some_and(|it| it.kept_inline_bytes > 0)
+            {
+                let omit = move |state: State| {
+                    for found in std::mem::take(&mut placed.extents) {
+                        if !state.is_kept(id, &found.2)? {
+                            placed.extents.push(found);
+                        }
+                    }
+                    Ok::<_, Corruption>(placed)
+                };
+                placed = search(ctx, omit).await??;
+            }
             let next = placed.next.unwrap_or_default();
             let extents = placed.extents.into_iter();
             let extents = extents.map(|(ino, offset, extent)| v1::PlacedExtent {

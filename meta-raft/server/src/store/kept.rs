@@ -28,6 +28,23 @@ pub(super) struct Span {
 }
 
 impl Span {
+    fn of(extent: &ExtentRecord) -> Option<Self> {
+        let ExtentData::Segment {
+            segment,
+            frame,
+            frame_offset,
+        } = extent.data
+        else {
+            return None;
+        };
+        Some(Self {
+            segment,
+            frame,
+            offset: frame_offset.into(),
+            length: extent.length,
+        })
+    }
+
     fn end(self) -> u64 {
         self.offset.saturating_add(self.length)
     }
@@ -76,23 +93,42 @@ pub(super) fn read(generation: &Generation, keys: KeyRange) -> Result<Records, C
     Ok(records)
 }
 
+pub(super) fn segments(
+    generation: &Generation,
+    volume: VolumeId,
+) -> Result<BTreeSet<SegmentId>, Corruption> {
+    let (mut from, to) = local::all_kept(volume);
+    let mut segments = BTreeSet::new();
+    loop {
+        let Some(item) = generation.local_range((from, to.clone())).next() else {
+            return Ok(segments);
+        };
+        let (segment, _) = decode_key(&item.map_err(unreadable)?.0)?;
+        segments.insert(segment);
+        from = local::kept_of(volume, segment).1;
+    }
+}
+
 impl State {
     /// The segments for which inline data is kept.
     pub(crate) fn kept_segments(
         &self,
         volume: VolumeId,
     ) -> Result<BTreeSet<SegmentId>, Corruption> {
-        let generation = self.generation();
-        let (mut from, to) = local::all_kept(volume);
-        let mut segments = BTreeSet::new();
-        loop {
-            let Some(item) = generation.local_range((from, to.clone())).next() else {
-                return Ok(segments);
-            };
-            let (segment, _) = decode_key(&item.map_err(unreadable)?.0)?;
-            segments.insert(segment);
-            from = local::kept_of(volume, segment).1;
-        }
+        segments(&self.generation(), volume)
+    }
+
+    /// Whether all of an extent can be restored from kept inline data.
+    pub(crate) fn is_kept(
+        &self,
+        volume: VolumeId,
+        extent: &ExtentRecord,
+    ) -> Result<bool, Corruption> {
+        let Some(span) = Span::of(extent) else {
+            return Ok(false);
+        };
+        let parts = span.parts(&read(&self.generation(), span.keys(volume))?)?;
+        Ok(parts.iter().map(|(_, part)| part.length).sum::<u64>() == span.length)
     }
 
     /// The parts of a file's extent that can be restored from kept inline data.
@@ -103,28 +139,17 @@ impl State {
         offset: u64,
         extent: &ExtentRecord,
     ) -> Result<Vec<v1::RestoredExtent>, Corruption> {
-        let ExtentData::Segment {
-            segment,
-            frame,
-            frame_offset,
-        } = extent.data
-        else {
+        let Some(span) = Span::of(extent) else {
             return Ok(Vec::new());
-        };
-        let span = Span {
-            segment,
-            frame,
-            offset: frame_offset.into(),
-            length: extent.length,
         };
         let parts = span.parts(&read(&self.generation(), span.keys(volume))?)?;
         let restored = parts.into_iter().map(|(skip, part)| v1::RestoredExtent {
             ino: ino.0,
             offset: offset + skip,
-            segment: segment.0,
-            frame,
+            segment: span.segment.0,
+            frame: span.frame,
             // An extent ends within its frame.
-            frame_offset: frame_offset + skip as u32,
+            frame_offset: (span.offset + skip) as u32,
             record: part.encode(),
         });
         Ok(restored.collect())

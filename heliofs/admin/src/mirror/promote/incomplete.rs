@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
+use heliofs_proto::v1;
 use heliofs_sdk::Result;
 use heliofs_sdk::internal::Target;
 use meta_client::{ClientError, Session};
@@ -80,16 +81,19 @@ impl Incomplete {
     }
 
     async fn of(session: &Session, missing: &BTreeSet<u64>) -> Result<Self> {
-        let any = BTreeSet::new();
-        let asked = match missing.len() > ASKED_BY_ID_MAX {
-            true => &any,
-            false => missing,
+        let asked = v1::FindExtents {
+            segments: match missing.len() > ASKED_BY_ID_MAX {
+                true => Vec::new(),
+                false => missing.iter().copied().collect(),
+            },
+            omits_kept: true,
+            ..v1::FindExtents::default()
         };
         // The first byte of each file that is not here; extents come by inode.
         let mut files: Vec<(u64, u64)> = Vec::new();
         let mut count = 0;
         let mut last = None;
-        segments::each_extent(session, asked, |ino, extent| {
+        segments::find_extents(session, asked, |ino, extent| {
             if !missing.contains(&extent.segment) {
                 return;
             }

@@ -109,16 +109,23 @@ pub(crate) async fn users(
 pub(crate) async fn each_extent(
     session: &Session,
     segments: &BTreeSet<u64>,
+    see: impl FnMut(u64, v1::Extent),
+) -> Result<()> {
+    let ask = v1::FindExtents {
+        segments: segments.iter().copied().collect(),
+        ..v1::FindExtents::default()
+    };
+    find_extents(session, ask, see).await
+}
+
+/// Shows the extents of all pages of a search to `see`, each with its file.
+pub(crate) async fn find_extents(
+    session: &Session,
+    mut ask: v1::FindExtents,
     mut see: impl FnMut(u64, v1::Extent),
 ) -> Result<()> {
-    let mut from = (0, 0);
     loop {
-        let ask = Ask::FindExtents(v1::FindExtents {
-            segments: segments.iter().copied().collect(),
-            from_ino: from.0,
-            from_offset: from.1,
-        });
-        let Answer::Extents(page) = session.maintain(ask).await? else {
+        let Answer::Extents(page) = session.maintain(Ask::FindExtents(ask.clone())).await? else {
             return Err(other_answer());
         };
         for placed in page.extents {
@@ -129,7 +136,7 @@ pub(crate) async fn each_extent(
         if page.end {
             return Ok(());
         }
-        from = (page.next_ino, page.next_offset);
+        (ask.from_ino, ask.from_offset) = (page.next_ino, page.next_offset);
     }
 }
 

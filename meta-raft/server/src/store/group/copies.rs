@@ -214,7 +214,7 @@ impl Group<'_, '_> {
         }
     }
 
-    fn segment(
+    pub(super) fn segment(
         &self,
         volume: VolumeId,
         segment: SegmentId,

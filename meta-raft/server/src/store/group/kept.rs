@@ -6,7 +6,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
 use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
 use heliofs_proto::v1::{self, FsError, command::Op};
-use meta_core::records::{ExtentData, ExtentRecord, Record};
+use meta_core::records::{ExtentData, ExtentRecord, Record, SegmentRecord};
 use meta_core::{Applied, Change, Corruption, keys, query};
 
 use super::{ApplyError, Group};
@@ -141,6 +141,23 @@ impl Group<'_, '_> {
             self.set_kept_bytes(volume, left);
             self.delete_local(&key);
             self.kept.insert(key, None);
+        }
+        Ok(())
+    }
+
+    /// Removes what is kept for segments that the copy which is being loaded does not have.
+    pub(super) fn release_kept_before_swap(&mut self, volume: VolumeId) -> Result<(), ApplyError> {
+        let generation = self.generation;
+        let identity = |record: SegmentRecord| (record.length, record.checksum);
+        for segment in kept::segments(generation, volume)? {
+            let key = keys::segment(volume, segment);
+            let beside = generation.halves.places().beside(&key).to_vec();
+            let loaded = generation.db.get_cf(generation.replicated(), beside);
+            let loaded = loaded.map_err(ApplyError::Write)?.map(Bytes::from);
+            let loaded = loaded.map(|value| SegmentRecord::decode(&key, &value));
+            if loaded.transpose()?.map(identity) != self.segment(volume, segment)?.map(identity) {
+                self.release_kept(volume, segment)?;
+            }
         }
         Ok(())
     }

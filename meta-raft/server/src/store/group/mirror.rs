@@ -434,7 +434,8 @@ impl<'e> Group<'_, 'e> {
             return Err(Refused(LocalReply::VolumeExists(other)));
         }
         let forked = self.take_fork(volume)?;
-        let before = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
+        self.release_kept_before_swap(volume)?;
+        let mut before = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
         // What was shown before is a part of what is shown now.
         let at = before.digest.position;
         let goes_on =
@@ -451,7 +452,11 @@ impl<'e> Group<'_, 'e> {
         self.delete_local_range(local::all_dirty(volume));
         self.delete_local_range(local::all_pending(volume));
         self.delete_local_range(local::all_missing(volume));
-        self.delete_local_range(local::all_kept(volume));
+        // In another history, the ID of a segment may stand for other bytes.
+        if !goes_on || record.second.is_none() {
+            self.delete_local_range(local::all_kept(volume));
+            before.copies.kept_inline_bytes = 0;
+        }
         self.delete_local_range(local::all_deletions(volume));
         self.delete_local_range(local::all_deletions_of(volume));
         self.delete_local_range(local::incoming_sums(volume));
@@ -478,7 +483,6 @@ impl<'e> Group<'_, 'e> {
                 pending_segments: 0,
                 pending_bytes: 0,
                 quarantined_segments: 0,
-                kept_inline_bytes: 0,
                 gaps: Vec::new(),
                 shown: before.copies.shown.filter(|_| goes_on),
                 ..before.copies

@@ -132,3 +132,16 @@ fn only_ranges_that_still_refer_to_the_segment_are_restored() {
     assert_eq!(state.missing(VOLUME, SegmentId(segment)).unwrap(), None);
     assert_eq!(world.copies().kept_inline_bytes, 0);
 }
+
+#[test]
+fn a_reload_keeps_the_data_of_the_segments_that_still_exist() {
+    let (mut world, _) = moved(CORE_LEVEL_SMALL_DATA);
+    world.catch_up();
+    let kept = world.copies().kept_inline_bytes;
+    assert!(kept > 0);
+    load(&mut world.mirror, &world.source);
+    assert_eq!(world.copies().kept_inline_bytes, kept);
+    world.truncate(0);
+    load(&mut world.mirror, &world.source);
+    assert_eq!(world.copies().kept_inline_bytes, 0);
+}
