@@ -86,6 +86,7 @@ impl Directory {
             end: self.is_complete && rest.len() <= entries_max,
             dir: None,
             terms: None,
+            covers_attributes: false,
         })
     }
 

@@ -27,6 +27,7 @@ fn list(leases: &mut ReadLeases, after: u64, cookies: &[u64], end: bool) {
         end,
         dir: None,
         terms: None,
+        covers_attributes: false,
     };
     let response = respond(response::Body::DirPage(page));
     leases.granted(&request::Body::ReadDir(ask), &response);
