@@ -92,6 +92,8 @@ struct Work {
     weight: usize,
     /// Reads that wait for leases.
     held: usize,
+    /// Each round that has yet to send the response to a lock request holds a clone.
+    unsent_locks: Arc<()>,
 }
 
 impl Work {
@@ -272,9 +274,23 @@ impl SessionStream {
                     self.respond(id, v1::Response::default());
                 }
                 Body::Lock(lock) => {
-                    if let Some(mut soft) = self.soft() {
-                        let decided = soft.lock(self.ticket(id), &lock, Instant::now());
-                        round.confirmed.extend(decided);
+                    let Some(mut soft) = self.soft() else {
+                        continue;
+                    };
+                    let Some(response) = soft.lock(self.ticket(id), &lock, Instant::now()) else {
+                        continue;
+                    };
+                    // A later leader grants no lock before this session has reported its own or
+                    // timed out. It does release locks, so a conflict here may be outdated.
+                    let is_certain = response.error() == FsError::None
+                        && wishes.within_lease
+                        && soft.honors_lease(self.session);
+                    // The client records its locks in the order of the responses.
+                    if is_certain && Arc::strong_count(&work.unsent_locks) == 1 {
+                        self.outbox.send(Outgoing::Response(response));
+                    } else {
+                        round.confirmed.push(response);
+                        round.unsent_locks = Some(work.unsent_locks.clone());
                     }
                 }
                 Body::TestLock(test) => {

@@ -611,15 +611,44 @@ async fn hostile_requests_are_refused_one_by_one() {
     cluster.stop().await;
 }
 
+fn quorum_rounds(cluster: &Cluster) -> u64 {
+    let text = cluster.shown().text().unwrap();
+    let count = "heliofs_meta_read_index_seconds_count ";
+    let line = text.lines().find_map(|line| line.strip_prefix(count));
+    line.unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_locks_that_succeed_within_the_lease_skip_the_quorum_round() {
+    let cluster = Cluster::start().await;
+    let mut raw = cluster.attach_as(|hello| hello.confirms_names = true).await;
+    for (within_lease, owner, kind, error, skips) in [
+        (true, 1, LockKind::Write, FsError::None, true),
+        (false, 1, LockKind::Write, FsError::None, false),
+        (true, 2, LockKind::Write, FsError::WouldBlock, false),
+        (true, 1, LockKind::Unlock, FsError::None, true),
+    ] {
+        raw.within_lease = within_lease;
+        let request = v1::Lock {
+            owner,
+            ..lock(1, kind, false)
+        };
+        let before = quorum_rounds(&cluster);
+        for _ in 0..100 {
+            assert_eq!(raw.read(Body::Lock(request)).await.error(), error);
+        }
+        // The node runs a few rounds of its own.
+        let run = quorum_rounds(&cluster) - before;
+        assert_eq!(run < 100, skips, "{run} for {request:?}, {within_lease}");
+    }
+    raw.bye().await;
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_reads_that_a_valid_lease_covers_skip_the_quorum_round() {
     let cluster = Cluster::start().await;
-    let rounds = || {
-        let text = cluster.shown().text().unwrap();
-        let count = "heliofs_meta_read_index_seconds_count ";
-        let line = text.lines().find_map(|line| line.strip_prefix(count));
-        line.unwrap().parse::<u64>().unwrap()
-    };
+    let rounds = || quorum_rounds(&cluster);
     let attr = Body::GetAttr(v1::GetAttr { ino: 1 });
     let xattrs = Body::ListXattr(v1::ListXattr { ino: 1 });
     for (confirms_names, within_lease, read, skips) in [

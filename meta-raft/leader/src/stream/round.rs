@@ -32,6 +32,8 @@ pub(super) struct Round {
     pub reads: Vec<Read>,
     /// Decided, but to be told only after it is sure that nobody else leads.
     pub confirmed: Vec<v1::Response>,
+    /// Keeps later lock responses from overtaking those in `confirmed`.
+    pub unsent_locks: Option<Arc<()>>,
     pub ping: u64,
     pub weight: usize,
     /// How often its reads have waited for leases.
@@ -156,6 +158,7 @@ impl SessionStream {
         for response in round.confirmed.drain(..) {
             outbox.send(Outgoing::Response(response));
         }
+        drop(round.unsent_locks.take());
         if round.ping != 0 {
             self.pong(std::mem::take(&mut round.ping));
         }
