@@ -223,24 +223,36 @@ fn small_files_in_segments_of_their_own_are_fetched_before_they_are_opened() {
     }
     fs::write(writer.join("note"), "inline").unwrap();
 
-    let prefetching_mount = |reads: bool| {
+    let prefetching_mount = |reads: bool, lists: bool| {
         let monitor = Monitor::on_free_port();
         let reader = Mount::of(&cluster, "vol", &monitor.flags());
         if reads {
             // It has no segment, so read-ahead within the file prefetches nothing.
             assert_eq!(text(&reader.join("note")), "inline");
         }
-        for entry in fs::read_dir(reader.join("d")).unwrap() {
-            File::open(entry.unwrap().path()).unwrap();
+        if lists {
+            assert_eq!(names(&reader.join("d")).len(), FILES);
+        }
+        for file in 0..FILES {
+            File::open(reader.join(format!("d/{file}"))).unwrap();
         }
         let ahead = monitor.value("heliofs_blockstore_prefetched_bytes_total");
         (ahead.unwrap() > 0.0).then_some(reader)
     };
-    assert!(prefetching_mount(false).is_none(), "it only opens files");
+    assert!(
+        prefetching_mount(false, true).is_none(),
+        "it only opens files"
+    );
     // A mount opens nothing ahead while a stall has let its session lease lapse.
     let reader = wait_for("a prefetch", Duration::from_secs(120), || {
-        prefetching_mount(true)
+        prefetching_mount(true, true)
     });
+    // Git and Python know the names of their files.
+    wait_for(
+        "a prefetch without a listing",
+        Duration::from_secs(120),
+        || prefetching_mount(true, false).map(drop),
+    );
     fs::write(writer.join("d/15"), "rewritten").unwrap();
     assert_eq!(text(&reader.join("d/15")), "rewritten");
     assert!(fs::read(reader.join("d/16")).unwrap() == content(16));
