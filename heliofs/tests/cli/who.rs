@@ -185,10 +185,17 @@ fn the_changelog_names_the_user_and_the_mount_of_a_change() {
         let is_there = |entry: &&Value| {
             entry["mount_point"] == place && entry["host"] == host.to_str().unwrap()
         };
-        let changes = told.iter().filter(is_there);
-        let users = changes.filter(|entry| entry["user"] == USER);
-        let kinds = users.map(|entry| entry["op"].as_str().unwrap());
-        kinds.collect::<Vec<_>>()
+        let mut kinds = Vec::new();
+        for entry in told.iter().filter(is_there) {
+            if let Some(batch) = entry["fields"]["changes"].as_array() {
+                let changes = batch.iter().flat_map(|it| it.as_object().unwrap());
+                let own = changes.filter(|(_, fields)| fields["user"] == USER);
+                kinds.extend(own.map(|(kind, _)| kind.as_str()));
+            } else if entry["user"] == USER {
+                kinds.push(entry["op"].as_str().unwrap());
+            }
+        }
+        kinds
     };
     for place in &places {
         let kinds = by(place);

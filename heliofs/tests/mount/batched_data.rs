@@ -8,11 +8,13 @@ use std::sync::mpsc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use nix::sys::signal::{Signal, kill};
+use serde_json::Value;
 
 use crate::support::secured::Secured;
 use crate::support::{Cluster, Mount, Outage, Process, noise, scratch, wait_for};
 
 const VOLUME: &str = "batched";
+const OBJECT: &str = "0123456789abcdef0123456789abcdef012345";
 const SOON: Duration = Duration::from_secs(180);
 const ARCHIVED: Duration = Duration::new(1_000_000_000, 123);
 
@@ -81,11 +83,13 @@ fn publish(directory: &Path) -> File {
         file
     };
     written(1).set_modified(UNIX_EPOCH + ARCHIVED).unwrap();
-    fs::set_permissions(&temporary, Permissions::from_mode(0o640)).unwrap();
+    File::open(&temporary)
+        .and_then(|it| it.set_permissions(Permissions::from_mode(0o640)))
+        .unwrap();
     fs::rename(&temporary, directory.join("target")).unwrap();
 
     drop(written(2));
-    fs::hard_link(&temporary, directory.join("object")).unwrap();
+    fs::hard_link(&temporary, directory.join(OBJECT)).unwrap();
     fs::remove_file(&temporary).unwrap();
 
     let open = written(3);
@@ -94,7 +98,7 @@ fn publish(directory: &Path) -> File {
 }
 
 fn assert_published(directory: &Path) {
-    for (name, seed) in [("target", 1), ("object", 2), ("open", 3)] {
+    for (name, seed) in [("target", 1), (OBJECT, 2), ("open", 3)] {
         assert!(
             fs::read(directory.join(name)).unwrap() == content(seed),
             "{name}"
@@ -235,4 +239,103 @@ fn a_directory_sync_needs_the_bucket_only_above_the_limit_in_total() {
     many.sync_all().unwrap_err();
     outage.end();
     many.sync_all().unwrap();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn files_are_published_without_a_round_trip_under_a_quota() {
+    let cluster = cluster();
+    let url = cluster.volume_url(VOLUME);
+    cluster
+        .run(&["quota", "set", &url, "--uid", "0", "--capacity", "10G"])
+        .success();
+    assert_publishing_does_not_wait(&cluster, &UNFLUSHED);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn files_are_published_without_a_round_trip_with_writeback() {
+    let flags = [&UNFLUSHED[..], &["--writeback"]].concat();
+    assert_publishing_does_not_wait(&cluster(), &flags);
+}
+
+/// The fields of the changelog's entries of this kind, apart from those in batches.
+fn standalone(cluster: &Cluster, op: &str) -> Vec<Value> {
+    let url = cluster.volume_url(VOLUME);
+    let log = cluster.run(&["changelog", &url, "--json"]).success().out;
+    log.lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap())
+        .filter(|entry| entry["op"] == op)
+        .map(|entry| entry["fields"].clone())
+        .collect()
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn after_a_crash_only_data_that_was_written_again_is_committed_again() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let (name, open) = without_responses(&cluster, &mount, |directory| {
+        let mut patched = File::create_new(directory.join("draft")).unwrap();
+        patched.write_all(b"first").unwrap();
+        let written = patched.metadata().unwrap().modified().unwrap();
+        fs::rename(directory.join("draft"), directory.join("patched")).unwrap();
+        patched.write_all_at(b"later", 0).unwrap();
+        patched.set_modified(written).unwrap();
+        publish(directory)
+    });
+    mount.process.freeze();
+    node(&cluster).signal(Signal::SIGCONT);
+    kill(mount.process.pid(), Signal::SIGCONT).unwrap();
+    mount.crash_worker();
+    open.sync_all().unwrap();
+    File::open(mount.join(&name)).unwrap().sync_all().unwrap();
+    let other = cluster.mount(VOLUME);
+    let directory = other.join(&name);
+    assert_published(&directory);
+    assert_eq!(fs::read(directory.join("patched")).unwrap(), b"later");
+    let commits = standalone(&cluster, "commit");
+    for name in ["target", OBJECT, "open"] {
+        let ino = fs::metadata(directory.join(name)).unwrap().ino();
+        let mut files = commits
+            .iter()
+            .flat_map(|it| it["files"].as_array().unwrap());
+        assert!(files.all(|it| it["inode"] != ino), "{name}: {commits:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_link_that_may_be_a_lock_waits_for_the_cluster() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let (name, ()) = without_responses(&cluster, &mount, |directory| {
+        fs::write(directory.join("host.1"), "1").unwrap();
+    });
+    node(&cluster).signal(Signal::SIGCONT);
+    let directory = mount.join(name);
+    fs::hard_link(directory.join("host.1"), directory.join("lock")).unwrap();
+    assert_eq!(standalone(&cluster, "link").len(), 1);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn queued_data_is_committed_in_the_next_session() {
+    let mut cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "5s"]);
+    cluster.format_file(VOLUME, &[]);
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let (name, ()) = without_responses(&cluster, &mount, |it| drop(publish(it)));
+    drop_requests(&mut cluster, &mount);
+    mount.process.freeze();
+    wait_for("the session to expire", SOON, || {
+        standalone(&cluster, "session-end")
+            .into_iter()
+            .find(|it| it["mount_point"] == mount.path.to_str().unwrap())
+    });
+    mount.process.signal(Signal::SIGCONT);
+    let other = cluster.mount(VOLUME);
+    wait_for("the last rename", SOON, || {
+        other.join(&name).join("open").exists().then_some(())
+    });
+    assert_published(&other.join(&name));
 }

@@ -35,10 +35,6 @@ const COPY_FACTOR: u64 = 2;
 /// inline up to the limit for commits, and can then still be cloned 15 times before it has moved.
 const COPY_CHARGE_MAX: u64 = 16 * INLINE_VOLUME_CHARGE_MAX;
 
-/// The volume's limit for commits in batches. They have been acknowledged, so this only stops a
-/// client that ignores its allowance, and is far above what commits and copies can leave.
-const BATCH_CHARGE_MAX: u64 = 4 * COPY_CHARGE_MAX;
-
 /// What the extent at `offset` counts towards the limits; 0 unless it is an inline append.
 pub(crate) fn charge(offset: u64, extent: &ExtentRecord) -> u64 {
     match extent.data {
@@ -106,11 +102,6 @@ pub(crate) fn limit_copy<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<()> {
     } else {
         limit(txn, ino, COPY_FACTOR)
     }
-}
-
-/// Like [`limit_commit`], for a commit in a batch.
-pub(crate) fn limit_batch<V: View>(txn: &Txn<V>) -> OpResult<()> {
-    limit_volume(txn, BATCH_CHARGE_MAX)
 }
 
 fn limit<V: View>(txn: &Txn<V>, ino: Ino, factor: u64) -> OpResult<()> {

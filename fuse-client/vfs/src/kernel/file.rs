@@ -190,11 +190,28 @@ impl Kernel {
         };
         self.cx.metrics.cache_hits.inc();
         let mut state = inode.lock();
-        state.saw(&attr, at, false);
-        if at >= state.content_floor && generation == cache.generation() {
-            state.content.get_or_insert_with(|| Content::of(&attr));
+        // The size after a queued commit is not that of committed content.
+        if state.batches.queued.is_none() {
+            state.saw(&attr, at, false);
+            if at >= state.content_floor && generation == cache.generation() {
+                state.content.get_or_insert_with(|| Content::of(&attr));
+            }
         }
         Some((attr, self.open_of(inode.ino)))
+    }
+
+    /// Opens a dirty file for reading while its create is queued, as rsync does to set the mode.
+    /// The inode still has the state that the create gave it.
+    fn open_uncreated(&self, inode: &Inode, how: OpenHow) -> Option<(v1::Attr, Open<'_>)> {
+        let (ino, session) = (inode.ino, self.cx.session());
+        let is_clean = inode.lock().pieces.is_empty();
+        if how.write || how.truncate || is_clean || !session.holds_write_lease(Ino(ino)) {
+            return None;
+        }
+        let attr = self.cx.coherence.ahead.lock().known(ino)?;
+        session
+            .reopen_expected(Ino(ino))
+            .then(|| (attr, self.open_of(ino)))
     }
 
     async fn open_at_server(
@@ -265,7 +282,10 @@ impl Kernel {
         let holds = how.write && inode.lock().pieces.is_empty();
         let is_cold = self.cx.coherence.ahead.lock().take_unopened(ino) && !how.write;
         let covered = (!is_cold).then(|| self.open_covered(inode, holds));
-        let (attr, opened) = match covered.flatten() {
+        let (attr, opened) = match covered
+            .flatten()
+            .or_else(|| self.open_uncreated(inode, how))
+        {
             Some(opened) => opened,
             None => self.open_at_server(inode, how.write, caller, again).await?,
         };

@@ -395,6 +395,13 @@ impl Names {
     /// Returns `None` if the link has to wait for the cluster.
     async fn defer_link(&self, link: &v1::Link, caller: Caller) -> FsResult<Option<Entry>> {
         self.cx.writable()?;
+        // Programs take locks and commit transactions with `link`, so only one host may succeed,
+        // even during a partition. Hosts that race for a Git object have the same content.
+        let is_git_object =
+            matches!(link.name.len(), 38 | 62) && link.name.iter().all(u8::is_ascii_hexdigit);
+        if !is_git_object {
+            return Ok(None);
+        }
         let is_accepted = self
             .cx
             .coherence

@@ -329,6 +329,13 @@ impl Session {
         }
     }
 
+    /// Adds an open to that of [`Session::expect_open`], without a request. Returns false if that
+    /// one was released or the batch has its reply. Otherwise call [`Session::release`] once more.
+    #[doc(hidden)]
+    pub fn reopen_expected(&self, ino: Ino) -> bool {
+        self.shared().state.lock().opens.add_expected(ino.0)
+    }
+
     /// Takes back one open. Does not wait, can't fail.
     pub fn release(&self, ino: Ino) {
         self.shared().release(ino.0);

@@ -18,6 +18,8 @@ struct OpenInode {
     /// Only a hello has registered it. Each further open is sent as an `Open`, because no other
     /// response has the file's version or a delegation, and staged data needs both.
     is_inherited: bool,
+    /// A deferred create will register it. An `Open` could arrive before the file exists.
+    is_expected: bool,
 }
 
 /// An unanswered request to register an inode.
@@ -208,14 +210,25 @@ impl Opens {
 
     /// One open of a file that the server does not know yet; it registers the file when it makes it ([`Opens::made`]).
     pub(super) fn expect(&mut self, ino: u64) {
-        self.inodes.entry(ino).or_default().count += 1;
+        let open = self.inodes.entry(ino).or_default();
+        open.count += 1;
+        open.is_expected = true;
+    }
+
+    /// One more open of such a file, if it is still open and its create has no reply yet.
+    pub(super) fn add_expected(&mut self, ino: u64) -> bool {
+        let Some(open) = self.inodes.get_mut(&ino).filter(|it| it.is_expected) else {
+            return false;
+        };
+        open.count += 1;
+        true
     }
 
     /// What made the file was answered: the server registered it under this number.
     pub(super) fn made(&mut self, ino: u64, number: u64) -> Need {
         match self.inodes.get_mut(&ino) {
             Some(open) => {
-                open.registered = true;
+                (open.registered, open.is_expected) = (true, false);
                 open.number = number;
                 Need::Nothing
             }
@@ -246,7 +259,11 @@ impl Opens {
             // If another registration is on its way, the server keeps that, and its answer finds no count and asks for another
             // release.
             Need::Release(number)
-        } else if open.registered || open.opening.is_some() || self.is_unreported(ino) {
+        } else if open.registered
+            || open.is_expected
+            || open.opening.is_some()
+            || self.is_unreported(ino)
+        {
             Need::Nothing
         } else {
             // The open that was to register the inode failed, and with it what a create had registered meanwhile.
@@ -283,6 +300,18 @@ mod tests {
     use tokio::sync::oneshot::error::TryRecvError;
 
     use super::*;
+
+    #[test]
+    fn further_opens_of_an_expected_file_share_the_registration_of_its_create() {
+        let mut opens = Opens::default();
+        assert!(!opens.add_expected(7));
+        opens.expect(7);
+        assert!(opens.add_expected(7));
+        assert_eq!(opens.release(7), Need::Nothing);
+        assert_eq!(opens.made(7, 3), Need::Nothing);
+        assert!(!opens.add_expected(7));
+        assert_eq!(opens.release(7), Need::Release(3));
+    }
 
     #[test]
     fn a_file_that_is_made_later_is_registered_or_released_then() {

@@ -100,7 +100,8 @@ pub(super) fn place<V: View>(
 /// records. The batch must not have written to the file before.
 ///
 /// Rejected with the file's verdict, as in [`commit`], and with `INVALID` for an extent that is not
-/// inline.
+/// inline. The limits on inline data do not apply: the commit was acknowledged, and snapshots can
+/// take a volume over any limit.
 pub(super) fn in_batch<V: View>(
     txn: &mut Txn<V>,
     file: &v1::FileCommit,
@@ -110,14 +111,10 @@ pub(super) fn in_batch<V: View>(
         return Err(FsError::Invalid.into());
     }
     let (inode, extents) = check(txn, file, &Named(BTreeSet::new()))?;
-    let is_charged = is_charged(&extents);
     let mut balance = Balance::growing();
     balance.upcoming = upcoming;
     commit_file(txn, file, inode, extents, &mut balance)?;
     balance.settle(txn)?;
-    if is_charged {
-        inline::limit_batch(txn)?;
-    }
     Ok(v1::Reply::default())
 }
 

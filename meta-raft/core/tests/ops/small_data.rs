@@ -438,3 +438,23 @@ fn a_full_batch_defers_its_erasures_and_they_spare_its_own_extents() {
     assert_eq!(place.charge(), 3 * encrypted(0, 220).inline_charge());
     place.volume.check();
 }
+
+#[test]
+fn no_charge_that_snapshots_leave_rejects_a_commit_in_a_batch() {
+    let mut place = Place::new();
+    let file = place.file("file");
+    place.shred(file, 1);
+    let mut rebuild = Rebuild::new(VOLUME);
+    for (key, value) in place.volume.records.clone() {
+        rebuild.entry(&v1::StoredRecord { key, value }).unwrap();
+    }
+    for sum in rebuild.sums() {
+        // A sum is a version byte and a varint.
+        let mut huge = vec![sum.value[0]];
+        prost::encoding::encode_varint(1 << 40, &mut huge);
+        place.volume.records.insert(sum.key, huge.into());
+    }
+    assert_eq!(place.charge(), 1 << 40);
+    let other = place.file("other");
+    assert_eq!(place.outcome(vec![first_write(other)]), (1, FsError::None));
+}
