@@ -327,10 +327,17 @@ fn queued_data_is_committed_in_the_next_session() {
     let (name, ()) = without_responses(&cluster, &mount, |it| drop(publish(it)));
     drop_requests(&mut cluster, &mount);
     mount.process.freeze();
+    let url = cluster.volume_url(VOLUME);
+    let log = cluster.run(&["changelog", &url, "--json"]).success().out;
+    let mkdir = log
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap())
+        .rfind(|entry| entry["op"] == "create")
+        .unwrap();
     wait_for("the session to expire", SOON, || {
         standalone(&cluster, "session-end")
             .into_iter()
-            .find(|it| it["mount_point"] == mount.path.to_str().unwrap())
+            .find(|it| it["ended"] == mkdir["session"])
     });
     mount.process.signal(Signal::SIGCONT);
     let other = cluster.mount(VOLUME);
