@@ -213,9 +213,9 @@ impl State {
         self.wishes.tree.offer(below, false);
     }
 
-    /// After a burst, returns what was requested ahead in vain. Wake the task that does that.
+    /// After a walk, returns what was requested ahead in vain. Wake the task that does that.
     pub(crate) fn give_back_unused(&mut self, now: Instant) {
-        if !self.wishes.is_in_burst(now) {
+        if !self.wishes.is_in_burst(now) || self.wishes.tree.has_stalled(now) {
             let mut unused = self.wishes.tree.take_unused();
             unused.retain(|it| self.is_leased(*it));
             self.give_back(unused);

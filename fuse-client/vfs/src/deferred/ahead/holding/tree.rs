@@ -1,7 +1,7 @@
 //! Picks the directories to request ahead of a program that changes a tree, such as `rm -r`. Pure.
 //!
 //! The tree reaches from the changed directories up through those that a program has just listed.
-//! A wrong guess costs a request and other mounts' caches, and the delegation ends with the burst.
+//! A wrong guess costs a request and other mounts' caches, and the delegation ends with the walk.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,6 +12,9 @@ use super::super::DIRECTORIES_MAX;
 
 /// A walk lists its way down before its first change.
 const DESCENT: Duration = Duration::from_secs(2);
+
+/// A walk that reaches none of the requested directories for this long is over.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// Requests that each changed directory earns.
 const REQUESTS_PER_DIRECTORY: usize = 8;
@@ -39,6 +42,8 @@ pub(crate) struct Tree {
     requested: HashSet<u64>,
     /// Requested ahead, and not changed since.
     unused: BTreeSet<u64>,
+    /// Since when none of them has been changed, as far as [`Tree::has_stalled`] has seen.
+    unused_since: Option<Instant>,
     in_flight: usize,
 }
 
@@ -51,6 +56,7 @@ impl Default for Tree {
             candidates: VecDeque::new(),
             requested: HashSet::new(),
             unused: BTreeSet::new(),
+            unused_since: None,
             in_flight: 0,
         }
     }
@@ -84,7 +90,9 @@ impl Tree {
         began: Instant,
         parent_of: impl Fn(u64) -> Option<u64>,
     ) -> Vec<u64> {
-        self.unused.remove(&ino);
+        if self.unused.remove(&ino) {
+            self.unused_since = None;
+        }
         if self.changed.len() >= REMEMBERED_MAX {
             self.restart();
         }
@@ -130,6 +138,9 @@ impl Tree {
     }
 
     pub(super) fn request_begins(&mut self, ino: u64) {
+        if self.unused.is_empty() {
+            self.unused_since = None;
+        }
         self.in_flight += 1;
         self.requested.insert(ino);
         if !self.changed.contains(&ino) {
@@ -139,6 +150,11 @@ impl Tree {
 
     pub(super) fn request_ends(&mut self) {
         self.in_flight -= 1;
+    }
+
+    /// Whether the walk is over, although other work may keep the burst going for ever.
+    pub(super) fn has_stalled(&mut self, now: Instant) -> bool {
+        now >= *self.unused_since.get_or_insert(now) + STALLED_AFTER
     }
 
     /// Takes the wrong guesses, once no grant can arrive for them any more.
@@ -169,6 +185,18 @@ mod tests {
         assert_eq!(tree.changed(232, now, parent_of), [232, 23]);
         assert_eq!(tree.changed(233, now, parent_of), [233]);
         assert!(tree.changed(241, now, parent_of).is_empty());
+    }
+
+    #[test]
+    fn changes_elsewhere_do_not_keep_a_walk_alive() {
+        let (mut tree, now) = (Tree::default(), Instant::now());
+        tree.request_begins(21);
+        tree.request_begins(22);
+        assert!(!tree.has_stalled(now));
+        tree.changed(21, now, parent_of);
+        assert!(!tree.has_stalled(now + STALLED_AFTER));
+        tree.changed(3, now, parent_of);
+        assert!(tree.has_stalled(now + 2 * STALLED_AFTER));
     }
 
     #[test]
