@@ -17,6 +17,7 @@ mod shared;
 mod space;
 mod staged;
 mod terms;
+mod tree_changes;
 mod trees;
 
 use std::cell::Cell;
@@ -83,6 +84,8 @@ pub(crate) enum Scene {
     DistantTree,
     /// A mount writes, chmods and removes files that a distant mount has opened ahead.
     OpenedAhead,
+    /// A mount runs `chmod -R` and `rm -r` while another one reads. Either may be cut off, or the leader may change.
+    ChangedTree,
     /// A mount has a file open when the leader dies. Another mount removes the file.
     OpenAcrossElection,
     /// A mount has a lock when the leader dies. Another mount asks for it.
@@ -185,6 +188,7 @@ impl Scene {
             Self::DeadReader => leases::dead_reader(&a, &b).await,
             Self::DistantTree => trees::distant_tree(&a, &b).await,
             Self::OpenedAhead => trees::opened_ahead(&a, &b).await,
+            Self::ChangedTree => tree_changes::changed_tree(&cluster, &a, &b).await,
             Self::OpenAcrossElection => reports::open_across_election(&cluster, &a, &b).await,
             Self::LockAcrossElection => reports::lock_across_election(&cluster, &a, &b).await,
             Self::HeldAgain => reports::held_again(&a, &b).await,

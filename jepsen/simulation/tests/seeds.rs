@@ -180,6 +180,11 @@ fn opening_ahead_hides_no_change_and_recalls_no_delegation() {
 }
 
 #[test]
+fn a_reader_sees_each_step_of_a_recursive_chmod_and_removal() {
+    holds("changed-tree", 100);
+}
+
+#[test]
 fn open_files_and_locks_outlive_the_leader() {
     holds("open-across-election", 20);
     holds("lock-across-election", 20);
