@@ -101,6 +101,30 @@ impl Outbox {
         }
     }
 
+    /// Like [`Self::ahead`] for a plan that queues one operation if it succeeds, but returns only
+    /// when that has committed. After a timeout it may still commit, like any other request.
+    pub(crate) async fn commit_in_batch<T>(
+        &self,
+        mut plan: impl FnMut(&mut State) -> Plan<FsResult<T>>,
+    ) -> FsResult<Option<(T, Position)>> {
+        let queued = self.ahead(|state| match plan(state) {
+            Plan::Answered(answer) => {
+                Plan::Answered(answer.map(|it| (it, state.queue.watch_last())))
+            }
+            Plan::Wait => Plan::Wait,
+            Plan::Usual => Plan::Usual,
+        });
+        let Some((queued, at)) = queued.await? else {
+            return Ok(None);
+        };
+        let (answer, outcome) = queued?;
+        self.cx.coherence.ahead.work.notify_one();
+        match tokio::time::timeout(WAIT_MAX, outcome).await {
+            Ok(Ok(verdict)) => verdict.map(|()| Some((answer, at))),
+            Ok(Err(_)) | Err(_) => Err(Errno::IO),
+        }
+    }
+
     /// Queues an operation that is not deferred, returns the delegations of the directories that it
     /// changes, and waits for its turn. They are not requested again while the result lives.
     pub(crate) async fn admit(&self, op: &Op) -> FsResult<impl Sized + use<'_>> {

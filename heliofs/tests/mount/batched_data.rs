@@ -74,7 +74,7 @@ fn drop_requests(cluster: &mut Cluster, mount: &Mount) {
     kill(mount.process.pid(), Signal::SIGCONT).unwrap();
 }
 
-/// Publishes files as rsync and Git do, and one that stays open.
+/// Publishes files by rename: one as rsync does, one under a new name, and one that stays open.
 fn publish(directory: &Path) -> File {
     let temporary = directory.join("temporary");
     let written = |seed| {
@@ -89,8 +89,7 @@ fn publish(directory: &Path) -> File {
     fs::rename(&temporary, directory.join("target")).unwrap();
 
     drop(written(2));
-    fs::hard_link(&temporary, directory.join(OBJECT)).unwrap();
-    fs::remove_file(&temporary).unwrap();
+    fs::rename(&temporary, directory.join(OBJECT)).unwrap();
 
     let open = written(3);
     fs::rename(&temporary, directory.join("open")).unwrap();
@@ -306,16 +305,49 @@ fn after_a_crash_only_data_that_was_written_again_is_committed_again() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_link_that_may_be_a_lock_waits_for_the_cluster() {
+fn a_link_travels_in_a_batch_and_so_does_the_removal_of_the_first_name() {
     let cluster = cluster();
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    let (name, ()) = without_responses(&cluster, &mount, |directory| {
-        fs::write(directory.join("host.1"), "1").unwrap();
+    let unbatched = || ["link", "unlink"].map(|op| standalone(&cluster, op).len());
+    let mut attempt = 0;
+    // A stall may keep the mount from deferring.
+    wait_for("both to travel in batches", SOON, || {
+        attempt += 1;
+        let before = unbatched();
+        let directory = mount.join(attempt.to_string());
+        fs::create_dir(&directory).unwrap();
+        fs::write(directory.join("first"), content(1)).unwrap();
+        fs::hard_link(directory.join("first"), directory.join("lock")).unwrap();
+        fs::remove_file(directory.join("first")).unwrap();
+        (unbatched() == before).then_some(())
     });
-    node(&cluster).signal(Signal::SIGCONT);
-    let directory = mount.join(name);
-    fs::hard_link(directory.join("host.1"), directory.join("lock")).unwrap();
-    assert_eq!(standalone(&cluster, "link").len(), 1);
+    let other = cluster.mount(VOLUME);
+    let lock = other.join(attempt.to_string()).join("lock");
+    assert!(fs::read(&lock).unwrap() == content(1));
+    assert_eq!(fs::metadata(&lock).unwrap().nlink(), 1);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_link_that_loses_a_race_after_a_revocation_fails() {
+    let mut cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let (name, (early, outcome)) = without_responses(&cluster, &mount, |directory| {
+        let (first, second) = (directory.join("first"), directory.join(OBJECT));
+        fs::write(&first, "ours").unwrap();
+        let (done, outcome) = mpsc::channel();
+        std::thread::spawn(move || done.send(fs::hard_link(first, second)));
+        (outcome.recv_timeout(Duration::from_millis(300)), outcome)
+    });
+    drop_requests(&mut cluster, &mount);
+    let other = cluster.mount(VOLUME);
+    let theirs = other.join(&name);
+    // This waits until the stopped worker has lost its delegation.
+    fs::hard_link(theirs.join("target"), theirs.join(OBJECT)).unwrap();
+    mount.process.signal(Signal::SIGCONT);
+    assert!(early.is_err(), "the link did not wait: {early:?}");
+    outcome.recv_timeout(SOON).unwrap().unwrap_err();
+    assert_eq!(fs::read(theirs.join(OBJECT)).unwrap(), b"old");
 }
 
 #[test]

@@ -436,6 +436,7 @@ impl State {
             }
         }
         for queued in changes {
+            self.queue.resolve(queued.number, Ok(()));
             self.queue.finish(queued.number);
             let done = queued
                 .all_inos()

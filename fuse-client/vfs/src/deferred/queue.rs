@@ -21,8 +21,10 @@ use heliofs_proto::inline::COMMAND_BYTES_MAX;
 use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use heliofs_proto::v1;
 use prost::Message;
+use tokio::sync::oneshot;
 
 use super::log::{Backlog, Log, Operation, SentBatch};
+use crate::errno::FsResult;
 use crate::journal::{Kind, Mark, Marks};
 use crate::ledger::LostName;
 
@@ -88,6 +90,8 @@ struct Entry {
     logged_at: u32,
     /// It is the deferred rename of a directory.
     moves_directory: bool,
+    /// The caller that waits for the outcome of a deferred operation.
+    waiter: Option<oneshot::Sender<FsResult<()>>>,
 }
 
 /// See the module.
@@ -228,10 +232,31 @@ impl Queue {
             work: Work::Deferred(Box::new(queued)),
             logged_at,
             moves_directory: operation.moves_directory,
+            waiter: None,
         };
         self.entries.insert(number, entry);
         self.unsent += 1;
         self.since.get_or_insert(now);
+    }
+
+    /// Hurries the operation that was just deferred, and returns a channel for its outcome. The
+    /// channel closes if the operation leaves the queue without a verdict of its own.
+    pub(crate) fn watch_last(&mut self) -> oneshot::Receiver<FsResult<()>> {
+        let (waiter, outcome) = oneshot::channel();
+        if let Some(entry) = self.entries.get_mut(&self.last_deferred) {
+            entry.waiter = Some(waiter);
+        }
+        self.hurry();
+        outcome
+    }
+
+    /// Passes the cluster's verdict on an operation to the caller that waits for it, if any.
+    pub(super) fn resolve(&mut self, number: u64, verdict: FsResult<()>) {
+        let entry = self.entries.get_mut(&number);
+        if let Some(waiter) = entry.and_then(|it| it.waiter.take()) {
+            // The caller may have timed out.
+            let _ = waiter.send(verdict);
+        }
     }
 
     /// The encoded size of the deferred commits.
@@ -273,6 +298,7 @@ impl Queue {
                 _replaced: None,
                 logged_at: 0,
                 moves_directory: false,
+                waiter: None,
             },
         );
         number

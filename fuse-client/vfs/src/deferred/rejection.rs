@@ -45,6 +45,9 @@ pub(crate) fn reject(
             (Some(number), loser.map(|loser| (loser, winner.ino)))
         }
     };
+    if let Some(number) = first {
+        queue.resolve(number, Err(errno));
+    }
     let loss = Loss::of_operation(Cause::RejectedOperation, errno);
     let mut incomplete = HashSet::new();
     let unknown_trees = queue.forgotten_trees();

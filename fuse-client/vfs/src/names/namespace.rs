@@ -146,6 +146,7 @@ impl Names {
             let next = match page.await {
                 Ok((page, at)) => {
                     names.cx.keep_page(generation, parent, &page, at);
+                    names.expect_opens(parent, after, &page);
                     next_cookie(&page)
                 }
                 Err(error) => {
@@ -378,7 +379,7 @@ impl Names {
             parent,
             name: name.clone(),
         };
-        if let Some(entry) = self.defer_link(&link, caller).await? {
+        if let Some(entry) = self.link_in_batch(&link, caller).await? {
             return Ok(entry);
         }
         let op = Op::Link(link);
@@ -392,16 +393,10 @@ impl Names {
         changed.entry(&self.cx)
     }
 
-    /// Returns `None` if the link has to wait for the cluster.
-    async fn defer_link(&self, link: &v1::Link, caller: Caller) -> FsResult<Option<Entry>> {
+    /// Commits the link without returning the delegation, or returns `None` if no batch can carry it.
+    /// Programs take locks with `link`, so only one host may succeed, even during a partition.
+    async fn link_in_batch(&self, link: &v1::Link, caller: Caller) -> FsResult<Option<Entry>> {
         self.cx.writable()?;
-        // Programs take locks and commit transactions with `link`, so only one host may succeed,
-        // even during a partition. Hosts that race for a Git object have the same content.
-        let is_git_object =
-            matches!(link.name.len(), 38 | 62) && link.name.iter().all(u8::is_ascii_hexdigit);
-        if !is_git_object {
-            return Ok(None);
-        }
         let is_accepted = self
             .cx
             .coherence
@@ -415,10 +410,14 @@ impl Names {
         cancel::check()?;
         let generation = self.cx.generation();
         let plan = |ahead: &mut State| ahead.link(link, (caller, self.cx.clock.now()));
-        let Some((linked, at)) = self.outbox.ahead(plan).await? else {
+        let Some(planned) = self.outbox.commit_in_batch(plan).await? else {
             return Ok(None);
         };
-        Ok(Some(self.cx.entry(linked?, at, generation)))
+        let (attr, at) = {
+            let ahead = self.cx.coherence.ahead.lock();
+            ahead.known(link.ino).map_or(planned, |it| (it, ahead.at()))
+        };
+        Ok(Some(self.cx.entry(attr, at, generation)))
     }
 
     pub(crate) async fn read_link(self: &Arc<Self>, ino: u64) -> FsResult<Bytes> {

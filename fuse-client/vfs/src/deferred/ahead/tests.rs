@@ -396,6 +396,7 @@ fn a_rejected_commit_cancels_its_link_and_the_removal_of_the_first_name() {
         name: name("object"),
     };
     assert_eq!(answered(state.link(&link, BY)).unwrap().nlink, 2);
+    let mut outcome = state.queue.watch_last();
     answered(state.unlink((10, &name("tmp")), false, BY)).unwrap();
     assert_eq!(attr(&state, commit.ino).nlink, 1);
     create(&mut state, 10, "unrelated", FileKind::File);
@@ -403,4 +404,6 @@ fn a_rejected_commit_cancels_its_link_and_the_removal_of_the_first_name() {
     let (lost, _) = state.refused_from(&taken, false, Errno::STALE);
     assert_eq!((lost.len(), state.queued()), (3, 1));
     assert_eq!(state.queue.commit_bytes(), 0);
+    let closed = tokio::sync::oneshot::error::TryRecvError::Closed;
+    assert_eq!(outcome.try_recv(), Err(closed));
 }
