@@ -100,6 +100,8 @@ def check_tools(settings: Settings) -> None:
     if "programs" in settings.groups:
         tools += ["git", "rsync", "sqlite3", "make", "cc", "ar"]
         files.append(settings.wheel)
+    if "further" in settings.groups:
+        tools += ["dpkg", "dpkg-deb", "dpkg-query", "patch"]
     missing = [tool for tool in tools if not shutil.which(tool)]
     missing += [str(file) for file in files if not file.exists()]
     if missing:

@@ -7,7 +7,7 @@ from statistics import geometric_mean
 
 from .results import Results, machine
 from .rows import ROWS, Row
-from .settings import LATENCY
+from .settings import BUILDS, LATENCY
 from .workloads import scale
 
 NAMES = {
@@ -32,7 +32,8 @@ def render(results: Results) -> str:
     parts = [
         comparison(results),
         limits(results),
-        programs(results),
+        programs(results, "programs", "Program"),
+        programs(results, "further", "Further program"),
         latency(results),
         memory(results),
         growth(results),
@@ -99,8 +100,8 @@ def limits(results: Results) -> str:
     return table(["Limits", "System", "Seconds"], lines)
 
 
-def programs(results: Results) -> str:
-    trials = [trial for trial in results.trials if trial.group == "programs"]
+def programs(results: Results, group: str, title: str) -> str:
+    trials = [trial for trial in results.trials if trial.group == group]
     if not trials:
         return ""
     # A trial has either all samples or none, so every mean covers the same programs.
@@ -114,7 +115,14 @@ def programs(results: Results) -> str:
 
     lines = [[label, *(value(results, system, label) for system in systems)] for label in labels]
     lines.append(["Geometric mean", *map(mean, systems)])
-    return table(["Program", *(f"{NAMES[system]}, s" for system in systems)], lines)
+    times = table([title, *(f"{NAMES[system]}, s" for system in systems)], lines)
+    # The peak after the last program covers the whole trial.
+    peaks = ", ".join(
+        f"{NAMES[system]} {value(results, system, labels[-1], 'node_peak_mib', 0)} MiB"
+        for system in systems
+        if system in BUILDS
+    )
+    return f"{times}\n\nNode peak RSS: {peaks}." if peaks else times
 
 
 def latency(results: Results) -> str:

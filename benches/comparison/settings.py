@@ -15,7 +15,7 @@ Usage: [SETTING=VALUE]... benches/compare [GROUP]...
        make bench [SETTING=VALUE]... [ONLY="GROUP..."]
 
 Groups: large, dataset, tree, names, far and programs run by default.
-Other groups: memory, scale and waiting, and for heliofs only, flood and sizes.
+Other groups: further, memory, scale and waiting, and for heliofs only, flood and sizes.
 
 ROUNDS=1              Trials of each group on each system. The tables show medians.
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
@@ -27,7 +27,7 @@ NODE_FLAGS="FLAG..."  More flags for `heliofs meta`, such as "--inline-rate 8M".
 SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
 RESIDENT=0            1 keeps a virtual machine from returning its free memory to the host.
 SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, juicefs, tuned, null, verifying,
-                      streaming, local. Only the group programs has encrypted and tuned.
+                      streaming, local. Only programs and further have encrypted and tuned.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
 JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
@@ -36,13 +36,14 @@ OUT=FILE              Write every sample to this JSON file.
 SAVED=FILE            Take JuiceFS and the limits from an earlier OUT. The tables mark these figures.
 SCALE_MIB=256         The smaller file size of the group scale.
 SCALE_FILES=4000      The smaller file count of the group scale.
-PROGRAMS_SCALE=1      Multiplies the files and transactions of the group programs.
+PROGRAMS_SCALE=1      Multiplies the files and transactions of the groups programs and further.
 HELIOFS_SCRATCH=DIR   The directory for logs and caches, which should be on a disk [default: TMPDIR].
 """
 
 SYNTHETIC = ("large", "dataset", "tree", "names", "far")
 COMPARED = (*SYNTHETIC, "programs")
-PORTABLE = (*COMPARED, "memory", "scale", "waiting")
+PROGRAMS = ("programs", "further")
+PORTABLE = (*SYNTHETIC, *PROGRAMS, "memory", "scale", "waiting")
 LATENCY = ("flood", "sizes")
 GROUPS = (*PORTABLE, *LATENCY)
 
@@ -51,12 +52,12 @@ SYSTEMS = {
     "juicefs": PORTABLE,
     "heliofs": GROUPS,
     "other": GROUPS,
-    "encrypted": ("programs",),
-    "tuned": ("programs",),
+    "encrypted": PROGRAMS,
+    "tuned": PROGRAMS,
     "null": SYNTHETIC,
     "verifying": ("large",),
     "streaming": ("large", "dataset"),
-    "local": ("names", "programs"),
+    "local": ("names", *PROGRAMS),
 }
 BUILDS = ("heliofs", "other", "encrypted")
 JUICEFS = ("juicefs", "tuned")
@@ -118,7 +119,7 @@ class Settings:
         return self.cache / "tools/setuptools-wheel" / WHEEL
 
     def systems_for(self, group: str) -> list[str]:
-        default = SYSTEMS if group in COMPARED else BUILDS
+        default = SYSTEMS if group in (*SYNTHETIC, *PROGRAMS) else BUILDS
         chosen = self.systems or [it for it in default if it != "other" or it in self.programs]
         return [name for name, groups in SYSTEMS.items() if name in chosen and group in groups]
 

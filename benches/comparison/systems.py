@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from .content import MIB, expect, verify, verify_piece, write
-from .processes import Servers, cpu_seconds, run
+from .processes import Servers, cpu_seconds, memory_mib, run
 from .resident import wait_for_compaction
 from .rows import ROWS
 from .settings import NODES_MAX, Conditions
@@ -110,6 +110,12 @@ class System:
         self.samples[label] = {"seconds": seconds, **used}
         print(f"    {seconds:8.3f} s  {label}", flush=True)
         return result
+
+    def record_node_memory(self, label: str) -> None:
+        """Adds the highest peak so far of any metadata node of heliofs to a sample."""
+        nodes = [it.pid for name, it in self.servers.running.items() if name.startswith("node-")]
+        if nodes:
+            self.samples[label]["node_peak_mib"] = max(memory_mib(it, "VmHWM") for it in nodes)
 
     def verify(self, path: Path, size: int) -> None:
         if self.keeps_data:

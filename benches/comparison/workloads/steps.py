@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import TypeVar
 
 from ..errors import Failure
-from ..processes import memory_mib
 from ..systems import System
 
 T = TypeVar("T")
@@ -52,11 +51,10 @@ def record_latency(system: System, label: str, latencies: list[float], seconds: 
     if len(latencies) < 2:
         raise Failure(f"{label}: only {len(latencies)} operations ran in {seconds:.0f} s")
     percentiles = statistics.quantiles(latencies, n=100, method="inclusive")
-    nodes = [it for name, it in system.servers.running.items() if name.startswith("node-")]
     system.samples[label] = {
         "median_ms": percentiles[49] * 1000,
         "p99_ms": percentiles[98] * 1000,
         "per_second": len(latencies) / seconds,
-        "node_peak_mib": max(memory_mib(node.pid, "VmHWM") for node in nodes),
     }
+    system.record_node_memory(label)
     print(f"    {percentiles[49] * 1000:7.2f} ms  {label}", flush=True)

@@ -1,14 +1,11 @@
 """The group `programs`: unmodified everyday programs, on two mounts that stand for two hosts."""
 
 import os
-import sys
-from functools import partial
 from pathlib import Path
 
-from ... import processes
 from ...content import expect
 from ...systems import System
-from . import checks
+from . import checks, hosts
 from .inputs import Inputs
 
 REMOVED = ("site", "tar", "clone")
@@ -56,26 +53,14 @@ def run(system: System) -> None:
     os.umask(0o022)
     inputs = Inputs(Path("inputs").absolute(), system.conditions.programs_scale)
     inputs.prepare()
-    first, second = system.mount() / "work", system.mount() / "work"
-    first.mkdir()
-    os.environ.update(A=str(first), B=str(second), S=str(inputs.directory), PYTHON=sys.executable)
-
-    def measure(label: str, script: str) -> None:
-        system.pause()
-        work = partial(processes.run, "bash", "-euo", "pipefail", "-c", script)
-        expect(f"the output of {label}", system.measure(label, work), b"")
-
+    hosts.mount(system, inputs.directory)
     for label, script in scripts(inputs).items():
-        measure(label, script)
+        hosts.measure(system, label, script)
 
-    # The results must be checked before their removal. A third mount does that and then ends, so
-    # that it neither warms a cache nor leaves a lease for the removal to recall.
-    system.pause()
-    third, results = system.mount(), Path("results").absolute()
-    checks.download(third / "work", results)
-    system.unmount(third)
+    # The results must be checked before their removal.
+    results = hosts.download(system)
     kept = set(os.listdir(results)) - set(REMOVED)
     checks.verify(inputs, results)
 
-    measure("rm -r on the other host", f'cd "$B"; rm -r {" ".join(REMOVED)}')
+    hosts.measure(system, "rm -r on the other host", f'cd "$B"; rm -r {" ".join(REMOVED)}')
     expect("what rm left", set(os.listdir(system.mount() / "work")), kept)

@@ -1,0 +1,85 @@
+"""The group `further`: programs that show whether the gains in `programs` carry over.
+
+Do not tune heliofs for them.
+"""
+
+import difflib
+import os
+import random
+from pathlib import Path
+
+from .. import processes
+from ..content import expect
+from ..systems import System
+from .programs import hosts
+from .programs.checks import expect_files, files_in
+
+FILES = 100
+FILES_PER_DIRECTORY = 10
+# A line has 50 bytes, so a file has 2 to 40 kB.
+LINES = (40, 800)
+
+CONTROL = b"""\
+Package: sample
+Version: 1
+Architecture: all
+Maintainer: Benchmark <benchmark@example.com>
+Description: Sample files
+"""
+
+DELIVER = """\
+import mailbox, pathlib, sys
+box = mailbox.Maildir(sys.argv[1])
+for path in sorted(pathlib.Path(sys.argv[2]).glob("*/*")):
+    box.add(path.read_bytes())
+"""
+
+# Container images often turn off dpkg's syncs, and the default log is outside of the root.
+INSTALL = 'dpkg --root "$A/root" --refuse-unsafe-io --log "$S/dpkg.log" -i "$S/sample.deb" >&2'
+
+
+def run(system: System) -> None:
+    # dpkg-deb rejects a control directory that others cannot read.
+    os.umask(0o022)
+    count = FILES * system.conditions.programs_scale
+    files = {f"{it // FILES_PER_DIRECTORY}/{it}": message(it) for it in range(count)}
+    patched = {name: data.replace(b"Subject:", b"Subject: Re:") for name, data in files.items()}
+    inputs = Path("inputs").absolute()
+    prepare(inputs, files, patched)
+    hosts.mount(system, inputs)
+
+    deliver = '"$PYTHON" "$S/deliver.py" "$A/mail" "$S/package/opt"'
+    hosts.measure(system, f"Maildir delivery of {count:,} messages", deliver)
+    hosts.shell('mkdir -p "$A"/root/var/lib/dpkg/{info,updates}; >"$A/root/var/lib/dpkg/status"')
+    hosts.measure(system, f"dpkg -i of {count:,} files", INSTALL)
+    hosts.shell('cp -r "$S/package/opt" "$A/tree"')
+    hosts.measure(system, f"patch -p1 on {count:,} files", 'patch -s -p1 -d "$A/tree" <"$S/diff"')
+
+    results = hosts.download(system)
+    delivered = files_in(results / "mail/new").values()
+    expect("the delivered mail", sorted(delivered), sorted(files.values()))
+    expect_files(results / "mail/tmp", {})
+    expect_files(results / "root/opt", files)
+    database = results / "root/var/lib/dpkg"
+    status = processes.run("dpkg-query", "--admindir", database, "-Wf", "${Status}", "sample")
+    expect("the status of the package", status, b"install ok installed")
+    expect_files(results / "tree", patched)
+
+
+def message(number: int) -> bytes:
+    source = random.Random(number)
+    body = "".join(f"{source.randbytes(24).hex()}.\n" for _ in range(source.randint(*LINES)))
+    return f"Subject: {number}\n\n{body}".encode()
+
+
+def prepare(inputs: Path, files: dict[str, bytes], patched: dict[str, bytes]) -> None:
+    contents = {"package/DEBIAN/control": CONTROL, "deliver.py": DELIVER.encode(), "diff": b""}
+    for name, data in files.items():
+        contents[f"package/opt/{name}"] = data
+        old, new = (it.decode().splitlines(keepends=True) for it in (data, patched[name]))
+        diff = difflib.unified_diff(old, new, f"a/{name}", f"b/{name}")
+        contents["diff"] += "".join(diff).encode()
+    for name, data in contents.items():
+        (inputs / name).parent.mkdir(parents=True, exist_ok=True)
+        (inputs / name).write_bytes(data)
+    processes.run("dpkg-deb", "-Zgzip", "--build", inputs / "package", inputs / "sample.deb")
