@@ -283,11 +283,20 @@ impl Outbox {
         inos: &[u64],
         build: impl FnOnce() -> v1::Commit,
     ) -> Result<(v1::Reply, Position), ClientError> {
+        self.commit_as(inos, || Op::Commit(build())).await
+    }
+
+    /// Like [`Self::commit`], for any command that commits these files.
+    pub(crate) async fn commit_as(
+        &self,
+        inos: &[u64],
+        build: impl FnOnce() -> Op,
+    ) -> Result<(v1::Reply, Position), ClientError> {
         let turn = self.enqueue(Request::Commit(inos.to_vec()));
         turn.wait().await.map_err(unsettled)?;
         self.cx.coherence.ahead.lock().ask_about(inos);
         let generation = self.cx.generation();
-        let (caller, op) = (Caller::default().into(), Op::Commit(build()));
+        let (caller, op) = (Caller::default().into(), build());
         let reply = self.cx.session().mutate_raw(caller, op).await?;
         let at = position_of(reply.position);
         for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {

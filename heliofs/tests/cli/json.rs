@@ -240,7 +240,7 @@ fn a_followed_changelog_tells_what_happens_meanwhile() {
             .arg(&cluster.token_file);
     });
     let mount = cluster.mount("followed");
-    fs::write(mount.join("file"), "text").unwrap();
+    fs::write(mount.join("file"), "").unwrap();
     fs::rename(mount.join("file"), mount.join("other")).unwrap();
     let told = wait_for("the rename's entry", Duration::from_secs(20), || {
         let lines: Vec<Value> = follower

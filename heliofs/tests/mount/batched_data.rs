@@ -1,4 +1,4 @@
-//! In a delegated directory, the data of a small new file travels in the batch that publishes it.
+//! The data of a small new file travels in the batch that publishes it.
 
 use std::fs::{self, File, Permissions};
 use std::io::Write;
@@ -377,4 +377,58 @@ fn queued_data_is_committed_in_the_next_session() {
         other.join(&name).join("open").exists().then_some(())
     });
     assert_published(&other.join(&name));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn without_a_delegation_the_data_and_the_rename_are_one_command() {
+    let cluster = cluster();
+    let [mount, other] = [(); 2].map(|()| Mount::of(&cluster, VOLUME, &UNFLUSHED));
+    let commands = || ["commit", "rename", "batch"].map(|op| standalone(&cluster, op).len());
+    let mut attempt = 0;
+    // The root is never delegated. After a stall, the mount does not trust its cached names.
+    wait_for("one command to be enough", SOON, || {
+        attempt += 1;
+        let [commits, renames, batches] = commands();
+        let name = format!("result{attempt}");
+        fs::write(mount.join("temporary"), content(attempt)).unwrap();
+        fs::rename(mount.join("temporary"), mount.join(&name)).unwrap();
+        let after = commands();
+        for host in [&mount, &other] {
+            assert!(fs::read(host.join(&name)).unwrap() == content(attempt));
+            assert!(!host.join("temporary").exists());
+        }
+        let file = fs::metadata(mount.join(&name)).unwrap();
+        let root = fs::metadata(mount.join(".")).unwrap();
+        assert_eq!(
+            (root.mtime(), root.mtime_nsec()),
+            (file.ctime(), file.ctime_nsec())
+        );
+        (after == [commits, renames, batches + 1]).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn hosts_that_publish_under_the_same_names_both_succeed() {
+    let cluster = cluster();
+    let mounts = [(); 2].map(|()| Mount::of(&cluster, VOLUME, &UNFLUSHED));
+    for round in 0..20 {
+        let name = format!("result{round}");
+        let renames = [0, 1].map(|host: usize| {
+            let temporary = mounts[host].join(format!("temporary{host}"));
+            fs::write(&temporary, content(host as u64)).unwrap();
+            (temporary, mounts[host].join(&name))
+        });
+        std::thread::scope(|scope| {
+            for (from, to) in &renames {
+                scope.spawn(move || fs::rename(from, to).unwrap());
+            }
+        });
+        let [first, second] = renames.map(|(from, to)| {
+            assert!(!from.exists());
+            fs::read(to).unwrap()
+        });
+        assert!(first == second && [content(0), content(1)].contains(&first));
+    }
 }

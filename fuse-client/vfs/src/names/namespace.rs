@@ -298,13 +298,29 @@ impl Names {
         directories.dedup();
         self.outbox.hold_to_defer(&directories).await;
         let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
+        let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
+        let rename = v1::Rename {
+            parent,
+            name: name.clone(),
+            new_parent,
+            new_name: new_name.clone(),
+            no_replace,
+            exchange,
+        };
+        if let Some(inode) = self.published_by(&rename)
+            && let Some(changed) = Box::pin(self.rename_with_data(&rename, &inode, caller)).await?
+        {
+            told();
+            self.named(&changed, parent, &name, 0);
+            self.named(&changed, parent, &new_name, inode.ino);
+            return Ok(());
+        }
         let queued = self.commit_named(from).await?;
         if exchange && let Some(ino) = self.commit_named(to).await? {
             self.commit_file(ino).await?;
         }
         // The upload runs to its end, which may be long after the caller was killed.
         cancel::check()?;
-        let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
         let plan = |ahead: &mut State| {
             if queued.is_some_and(|ino| ahead.ledger.get(ino).is_some()) {
                 // Its commit may have been rejected already.
@@ -320,14 +336,7 @@ impl Names {
         if let Some(ino) = queued {
             self.commit_file(ino).await?;
         }
-        let op = Op::Rename(v1::Rename {
-            parent,
-            name: name.clone(),
-            new_parent,
-            new_name: new_name.clone(),
-            no_replace,
-            exchange,
-        });
+        let op = Op::Rename(rename);
         let complete = async {
             if exchange {
                 self.check_complete(to).await?;

@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 
-use heliofs_proto::v1::FileKind;
+use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::{self, FileKind, change};
 
 use super::Names;
 use super::namespace::Looked;
 use super::sync::Scope;
 use crate::cancel;
+use crate::context::Changed;
 use crate::errno::{Errno, FsResult};
+use crate::inode::Inode;
 use crate::ledger::Flag;
+use crate::meta_cache::Found;
+use crate::types::Caller;
 
 impl Names {
     /// Runs a flush in its own task, so that an interrupt cancels only the rename or link. That
@@ -46,6 +51,56 @@ impl Names {
             return Ok(true);
         }
         self.commit_file(ino).await.map(|()| false)
+    }
+
+    /// The dirty new file to which `rename` gives an unused name in the same directory, if that is
+    /// not delegated. The cache may be wrong, so the cluster checks both names again.
+    pub(super) fn published_by(&self, rename: &v1::Rename) -> Option<Arc<Inode>> {
+        if self.data.dirty.lock().is_empty() {
+            return None;
+        }
+        let (coherence, parent) = (&self.cx.coherence, rename.parent);
+        let is_plain = !rename.exchange && rename.new_parent == parent;
+        let is_delegated = coherence.ahead.lock().is_known(parent);
+        if !is_plain || is_delegated || !self.cx.options.defer_names || !self.cx.trusted() {
+            return None;
+        }
+        let Found::Attr(attr, _) = coherence.cache.lookup(parent, &rename.name) else {
+            return None;
+        };
+        let inode = self.data.dirty.lock().get(&attr.ino).cloned()?;
+        let target = coherence.cache.lookup(parent, &rename.new_name);
+        (attr.size == 0 && attr.nlink == 1 && matches!(target, Found::Absent(_))).then_some(inode)
+    }
+
+    /// Commits the file and renames it with one command. Returns `None` if it was not renamed.
+    pub(super) async fn rename_with_data(
+        &self,
+        rename: &v1::Rename,
+        inode: &Arc<Inode>,
+        caller: Caller,
+    ) -> FsResult<Option<Changed>> {
+        let (coherence, op) = (&self.cx.coherence, Op::Rename(rename.clone()));
+        let _turn = self.outbox.admit(&op).await?;
+        if coherence.ledger.get(inode.ino).is_some() {
+            return Ok(None);
+        }
+        let change = v1::Change {
+            caller: Some(caller.into()),
+            op: Some(change::Op::Rename(rename.clone())),
+            ino: inode.ino,
+            replaces: Some(0),
+            accepts_terms: true,
+            ..v1::Change::default()
+        };
+        let renamed = self.data.commit_with(inode, change).await?;
+        if let Some(changed) = &renamed {
+            // The reply to a batch lacks the directory's attributes.
+            coherence.cache.attr_changed(rename.parent, changed.at);
+            coherence.ahead.lock().saw(changed.at);
+            self.cx.forget_told(&changed.reply);
+        }
+        Ok(renamed)
     }
 
     /// Commits what a rename of this name would publish: a file, or the files below a directory.

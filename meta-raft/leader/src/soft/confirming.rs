@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use heliofs_proto::v1::{self, FsError, command::Op};
+use heliofs_proto::v1::{self, FsError, change::Op as Change, command::Op};
 
 use super::Soft;
 use crate::outbox::Cached;
@@ -40,7 +40,10 @@ impl Outdates {
             ) if name.starts_with(b"system.posix_acl_") => {
                 Self::Known(vec![Cached::Permissions(*ino)])
             }
-            // What a batch changes has left the caches before the grant: see `Soft::cover`.
+            Some(Op::Batch(batch)) if let Some(op) = undeferred_rename(batch) => {
+                Self::names_in(&[op.parent])
+            }
+            // What other batches change has left the caches before the grant: see `Soft::cover`.
             _ => Self::Nothing,
         }
     }
@@ -56,6 +59,18 @@ impl Outdates {
             Self::IfReplacing if reply.replaced.is_none() => Self::Nothing,
             outdates => outdates,
         }
+    }
+}
+
+/// The rename of a batch that publishes a file outside a delegated directory. Deferred commits
+/// always travel in batches that have an ID.
+fn undeferred_rename(batch: &v1::Batch) -> Option<&v1::Rename> {
+    let [first, second] = &batch.changes[..] else {
+        return None;
+    };
+    match (&first.op, &second.op) {
+        (Some(Change::Commit(_)), Some(Change::Rename(op))) if batch.id == 0 => Some(op),
+        _ => None,
     }
 }
 
@@ -97,5 +112,33 @@ impl Soft {
                 tokio::time::sleep_until(expires).await;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rename_in_a_batch_needs_confirmations_unless_it_was_deferred() {
+        let outdates = |id| {
+            let rename = Change::Rename(v1::Rename {
+                parent: 7,
+                new_parent: 7,
+                ..Default::default()
+            });
+            let changes =
+                [Change::Commit(v1::FileCommit::default()), rename].map(|op| v1::Change {
+                    op: Some(op),
+                    ..Default::default()
+                });
+            let changes = changes.to_vec();
+            Outdates::of(&v1::Command {
+                op: Some(Op::Batch(v1::Batch { changes, id })),
+                ..Default::default()
+            })
+        };
+        assert!(matches!(outdates(0), Outdates::Known(it) if it == [Cached::Names(7)]));
+        assert!(matches!(outdates(1), Outdates::Nothing));
     }
 }

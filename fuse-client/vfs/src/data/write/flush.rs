@@ -4,6 +4,8 @@
 //! caller gets an error, and so does everybody who asks later, until a flush succeeds. Files that are flushed together share
 //! segments ([`super::pack`]) and commits.
 
+mod publishing;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

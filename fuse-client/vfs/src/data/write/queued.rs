@@ -19,13 +19,13 @@ use crate::inode::{Inode, InodeState};
 
 impl InodeState {
     /// Whether the buffer has data that was written under the delegation and never proposed or staged.
-    fn may_queue(&self) -> bool {
+    pub(super) fn may_queue(&self) -> bool {
         let is_untried = self.retry.is_none() && !self.pieces.tail.is_unanswered();
         let is_protected = !self.is_late && !self.pieces.tail.is_shared;
         !self.pieces.is_empty() && is_untried && is_protected && self.records.is_empty()
     }
 
-    fn is_sealed_inline(&self) -> bool {
+    pub(super) fn is_sealed_inline(&self) -> bool {
         !self.pieces.has_unsent() && self.batches.are_inline()
     }
 }
@@ -65,7 +65,7 @@ impl Data {
     }
 
     /// Returns whether all dirty data is sealed inline.
-    fn seal_for_queue(self: &Arc<Self>, inode: &Arc<Inode>) -> bool {
+    pub(super) fn seal_for_queue(self: &Arc<Self>, inode: &Arc<Inode>) -> bool {
         let mut state = inode.lock();
         if !state.may_queue() {
             return false;
