@@ -370,6 +370,7 @@ impl Kernel {
         let inode = &file.inode;
         let mut flushed = Ok(());
         if self.locked_ranges.strongest(inode.ino, lock) == v1::LockKind::Write {
+            self.outbox.hasten();
             flushed = self.refresher.flush_mappings(inode.ino).await;
         }
         // SQLite changes its mapped index in every transaction. While no other host has the file

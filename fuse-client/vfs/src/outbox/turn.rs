@@ -54,6 +54,17 @@ impl Outbox {
         Turn { ahead, number }
     }
 
+    /// Sends the deferred operations now, for a caller who will wait for them after other work.
+    pub(crate) fn hasten(&self) {
+        let ahead = &self.cx.coherence.ahead;
+        let last = ahead.lock().queue.last_deferred();
+        let turn = self.enqueue(Request::Barrier(last));
+        let status = ahead.lock().queue.status(turn.number);
+        if status == Status::Blocked {
+            ahead.work.notify_one();
+        }
+    }
+
     /// Waits without a deadline until the deferred operations up to `mark` have an outcome.
     pub(crate) async fn settle_up_to(&self, mark: u64) {
         self.enqueue(Request::Barrier(mark)).unblocked().await;
