@@ -6,11 +6,10 @@ use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 
 use super::fetch::{RUN_PAGES_MAX, Shared};
-use crate::cache::direct_write::UNCACHED_BYTES_MIN;
+use crate::cache::PageKey;
 use crate::cache::disk_file::RunKey;
 use crate::cache::disks::Disks;
 use crate::cache::memory::MemoryTier;
-use crate::cache::{PageCache, PageKey};
 use crate::segment::build::Pieces;
 use crate::segment::layout::{FRAME_ALIGN, PAGE_BYTES, PAGE_HEADER_BYTES, frame_extent_bytes};
 use crate::segment::object::FrameEntry;
@@ -241,14 +240,8 @@ impl Shared {
             first: pages.start,
             count: pages.end - pages.start,
         };
-        let is_dropped =
-            raw.len() >= UNCACHED_BYTES_MIN && self.prefetcher.feeds_kernel(segment, frame);
-        let page_cache = if is_dropped {
-            PageCache::Drop
-        } else {
-            PageCache::Keep
-        };
-        self.queue_for_disk(disk, key, origin, vec![raw], page_cache);
+        let is_read_ahead = self.prefetcher.feeds_kernel(segment, frame);
+        self.queue_for_disk(disk, key, origin, vec![raw], is_read_ahead);
     }
 
     /// Hands a run to the disk tier's writer, unless its queue has used up its share of the memory.
@@ -258,18 +251,18 @@ impl Shared {
         key: RunKey,
         origin: PageIdentity,
         raw: Vec<Bytes>,
-        page_cache: PageCache,
+        is_read_ahead: bool,
     ) {
         let share = |memory: &MemoryTier| (memory.bytes_max() / 4).max(DISK_QUEUE_BYTES_MIN);
         let bytes: u64 = raw.iter().map(|chunk| chunk.len() as u64).sum();
         let share = self.memory.as_ref().map_or(u64::MAX, share);
         // A disk that hangs keeps its queue, so that must leave memory for read-ahead.
-        let earned = disk.earned_queue_bytes(page_cache);
+        let earned = disk.earned_queue_bytes(is_read_ahead);
         if disk.pending_bytes() + bytes > share.max(earned.min(self.prefetcher.bytes_max / 2)) {
             self.bucket.metrics().disk_writes_skipped.inc();
             return;
         }
-        disk.insert_chunks(key, origin, raw, page_cache);
+        disk.insert_chunks(key, origin, raw, is_read_ahead);
         self.share_memory();
     }
 
@@ -322,7 +315,7 @@ impl Shared {
                     count: RUN_PAGES_MAX.min(entry.pages() - first),
                 };
                 let run = raw.split_to(key.count as usize * stride);
-                self.queue_for_disk(disk, key, entry.identity(self.volume), run, PageCache::Keep);
+                self.queue_for_disk(disk, key, entry.identity(self.volume), run, false);
             }
         }
         for (frame, data) in &segment.plain {

@@ -11,7 +11,11 @@
 //!
 //! A later read in front of that takes the segment from its first frame, which is the only earlier
 //! place where a frame is known to begin.
+//!
+//! A program that works in one tree, such as an interpreter that imports a package, keeps coming
+//! back to the same few segments for small files. It gets each of them whole, and sooner.
 
+use std::collections::VecDeque;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 
@@ -34,6 +38,15 @@ pub(super) const FETCH_BYTES_MAX: u64 = 4 << 20;
 const PATIENCE: u32 = 4;
 const PATIENCE_MAX: u32 = 64;
 
+/// Read-ahead fetches the rest of a larger frame, which a whole segment would fetch again.
+const SMALL_FRAME_BYTES: u32 = 128 << 10;
+
+/// Random reads of a large data set rarely return to a segment within this many fetches.
+const RECENT_MAX: usize = 8;
+
+/// A segment of the usual size, from its first frame.
+const WHOLE: Range<u64> = HEADER_BYTES as u64..HEADER_BYTES as u64 + FETCH_BYTES_MAX;
+
 /// What was fetched from each segment.
 #[derive(Debug)]
 pub(super) struct Scans {
@@ -47,6 +60,19 @@ struct Last {
     ended: Option<u64>,
     /// Fetches here and there before one takes the rest.
     patience: u32,
+    /// The latest fetches that turned out to be for small frames, newest first.
+    recent: VecDeque<SegmentId>,
+}
+
+impl Last {
+    /// Whether recent fetches justify taking all of `segment`, which takes about as long as three
+    /// small requests. One is enough if the reader has just needed all of another segment.
+    fn is_busy_in(&self, segment: SegmentId) -> bool {
+        let was_taken = |it: &SegmentId| self.fetches.peek(it).is_some_and(|it| it.was_taken);
+        let needed = 2 - usize::from(self.recent.iter().any(was_taken));
+        let count = self.recent.iter().filter(|it| **it == segment).count();
+        self.patience == PATIENCE && count >= needed && !was_taken(&segment)
+    }
 }
 
 /// What was fetched from one segment.
@@ -58,6 +84,8 @@ struct Fetched {
     along: Range<u64>,
     /// Requests that did not go on where another ended, since `along` was changed.
     scattered: u32,
+    /// Whether a request had the greatest length.
+    was_taken: bool,
 }
 
 impl Fetched {
@@ -103,6 +131,7 @@ impl Scans {
                 fetches: LruCache::new(SEGMENTS_MAX),
                 ended: None,
                 patience: PATIENCE,
+                recent: VecDeque::new(),
             }),
         }
     }
@@ -112,6 +141,7 @@ impl Scans {
         let mut guard = self.last.lock();
         let last = &mut *guard;
         let ended = last.ended.take();
+        let takes_all = WHOLE.contains(&wanted.start) && last.is_busy_in(segment);
         let fetched = last.fetches.get_or_insert_mut(segment, Fetched::default);
         let before = fetched.last.clone();
         // Its last frame was cut off, or the next one is the first that is missing.
@@ -121,12 +151,26 @@ impl Scans {
             |length: u64| wanted.start..wanted.start + (length * FACTOR).min(FETCH_BYTES_MAX);
         let taken = match ended.filter(|_| wanted.start == HEADER_BYTES as u64) {
             Some(ended) if before.end == 0 => grown(ended),
+            _ if takes_all => {
+                (fetched.along, fetched.scattered) = (WHOLE, 0);
+                WHOLE
+            }
             _ if goes_on => grown(before.end - before.start),
             _ => fetched.scattered(wanted.start, &mut last.patience),
         };
         let reach = taken.start..wanted.end.max(taken.end);
         fetched.last = reach.clone();
+        fetched.was_taken |= reach.end - reach.start >= FETCH_BYTES_MAX;
         reach
+    }
+
+    /// A fetch has found the beginning of a frame of `frame_bytes`.
+    pub(super) fn found(&self, segment: SegmentId, frame_bytes: u32) {
+        if frame_bytes <= SMALL_FRAME_BYTES {
+            let mut last = self.last.lock();
+            last.recent.push_front(segment);
+            last.recent.truncate(RECENT_MAX);
+        }
     }
 
     /// A fetch that reached further than it had to met the end of its segment.
@@ -182,6 +226,27 @@ mod tests {
         let page = PAGE_STRIDE as u64;
         assert_eq!(scans.reach(S, 9 * page..10 * page), 64..20 * page);
         assert_eq!(lengths(&scans, &[45, 30, 2]), [1, 1, 1]);
+    }
+
+    /// The indexes of the fetches from `segments` that take a whole one.
+    fn whole_fetches(segments: &[u64], frame_bytes: u32) -> Vec<usize> {
+        let (scans, page) = (Scans::new(), PAGE_STRIDE as u64);
+        let is_whole = |index: &usize| {
+            let (segment, start) = (SegmentId(segments[*index]), (60 - *index as u64) * page);
+            let reach = scans.reach(segment, start..start + page);
+            scans.found(segment, frame_bytes);
+            reach == WHOLE
+        };
+        (0..segments.len()).filter(is_whole).collect()
+    }
+
+    #[test]
+    fn only_small_frames_in_quick_succession_bring_a_whole_segment_and_only_once() {
+        let tree = [1, 1, 1, 2, 2, 1, 2];
+        assert_eq!(whole_fetches(&tree, 9000), [2, 4]);
+        assert!(whole_fetches(&tree, 1 << 20).is_empty());
+        let spread = Vec::from_iter(1..=10).repeat(3);
+        assert!(whole_fetches(&spread, 9000).is_empty());
     }
 
     #[test]

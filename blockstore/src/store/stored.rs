@@ -323,6 +323,9 @@ impl Shared {
                 }
             }
             if whole && end > wanted.start {
+                if let (0, Some(frame_bytes)) = (wanted.start, frame_bytes) {
+                    self.scans.found(segment, frame_bytes);
+                }
                 let pages = wanted.start..end;
                 self.keep_on_disk(segment, frame, pages, origin, &bytes, frame_is);
                 self.harvest(segment, frame, end, &bytes, wanted.start, frame_is);

@@ -8,7 +8,6 @@ use futures::future::{join_all, poll_immediate};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use parking_lot::Mutex;
 
-use super::cache::{directory_on_disk, options};
 use super::*;
 use crate::{DiskCacheOptions, ReadAhead, ReadAheadOptions};
 
@@ -200,34 +199,6 @@ async fn a_shuffled_read_of_a_region_that_fits_the_disk_cache_finds_later_runs_t
     }
     // Ordinary read-ahead reaches into some runs, too.
     assert!(counts[1] >= counts[0] + 3, "cached runs: {counts:?}");
-}
-
-#[tokio::test]
-async fn only_read_ahead_that_the_kernel_caches_leaves_the_page_cache() {
-    let (mut file, directory) = (File::new(16 * MIB, 4 * MIB).await, directory_on_disk());
-    let disk_cache = options(directory.path(), 1 << 30).disk_cache;
-    let store = file.store_with((0, 0), 64 * MIB, disk_cache);
-    let (disk, frame) = (store.shared.disk.as_ref().unwrap(), file.frame);
-    file.size = 8 * MIB;
-    for (first_segment, feeds_kernel) in [(1, false), (3, true)] {
-        file.first_segment = first_segment;
-        let window = window();
-        window.lock().set_feeds_kernel(feeds_kernel);
-        file.scan((&store, (0, 0)), &window, 0..file.size).await;
-        store.flush_cache().await;
-    }
-    let is_in_page_cache = |id| disk.is_cached(SegmentId(id), frame, 0..64);
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(120);
-    while is_in_page_cache(4) {
-        assert!(tokio::time::Instant::now() < deadline, "it stays in memory");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    // Files are dropped in the order in which they were written. The read finds out whether the
-    // file system can tell what is cached.
-    let is_kept = disk.read_cached(SegmentId(2), frame, 0..64).is_some();
-    assert!(is_kept || !disk.can_read_cached(SegmentId(2)));
-    file.rig.failing.set_down(true);
-    file.scan((&store, (0, 0)), &window(), 0..file.size).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -86,7 +86,7 @@ async fn small_files_read_in_another_order_than_written_come_with_a_few_gets_and
     read_all(&store).await;
     let (gets, bytes) = rig.failing.gets();
     let stored: usize = frames.iter().map(Bytes::len).sum();
-    assert!(gets <= 12, "{gets} GETs");
+    assert!(gets <= 3, "{gets} GETs");
     assert!(bytes < stored as u64 * 3 / 2, "{bytes} of {stored} bytes");
     store.flush_cache().await;
     drop(store);
