@@ -411,9 +411,11 @@ impl Coherence {
     /// Compares the kernel's pages with the version of the content that an open or a lock has
     /// found, and leaves outdated ones to the refresh. Returns whether an open may keep the pages.
     pub(crate) fn check_pages(&self, ino: u64, data_seq: u64, truncates: bool) -> bool {
+        // The cache has no entry for a new file while its operations are queued.
+        let is_own = self.ahead.lock().is_written_only_here(ino, data_seq);
         // Under this lock, a concurrent call that finds the new version also finds the doubt.
         let view = self.views.get(ino);
-        let is_current = self.cache.keep_pages(ino, data_seq);
+        let is_current = self.cache.keep_pages(ino, data_seq) || is_own;
         let Some(mut view) = view else {
             return is_current;
         };

@@ -81,7 +81,10 @@ impl Outbox {
 
     /// Before names in these directories are removed or moved, or their files are changed.
     pub(crate) async fn hold_to_defer(self: &Arc<Self>, directories: &[u64]) {
-        if self.cx.options.defer_names && self.change_begins() {
+        if !self.cx.options.defer_names {
+            return;
+        }
+        if self.change_begins() {
             for &ino in directories.iter().filter(|it| Ino(**it) != Ino::ROOT) {
                 self.hold_if_it_pays(ino).await;
                 let mut state = self.cx.coherence.ahead.lock();
@@ -90,6 +93,11 @@ impl Outbox {
                 }
             }
             self.hold_ahead();
+        } else if let Some(&ino) = directories.first() {
+            let mut state = self.cx.coherence.ahead.lock();
+            if Ino(ino) != Ino::ROOT && !state.is_leased(ino) {
+                state.wishes.changes_entry_of(ino);
+            }
         }
     }
 

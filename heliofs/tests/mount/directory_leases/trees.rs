@@ -147,3 +147,26 @@ fn edits_in_place_are_deferred_in_a_tree_that_another_mount_has_just_read() {
         check,
     );
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn new_files_are_opened_again_without_a_refresh_of_the_kernel() {
+    let hosts = Hosts::start();
+    let probes = || hosts.monitor.value("heliofs_fuse_probes_total").unwrap();
+    let mut attempts = 0;
+    wait_for("opens without probes", Duration::from_secs(180), || {
+        attempts += 1;
+        let (top, before) = (format!("new{attempts}"), probes());
+        fs::create_dir(hosts.far.join(&top)).unwrap();
+        for file in 0..FILES {
+            let path = hosts.far.join(format!("{top}/{file}"));
+            fs::write(&path, "old").unwrap();
+            assert_eq!(fs::read(&path).unwrap(), b"old");
+        }
+        let probed = probes() - before;
+        let last = format!("{top}/{}", FILES - 1);
+        fs::write(hosts.near.join(&last), "new").unwrap();
+        assert_eq!(fs::read(hosts.far.join(&last)).unwrap(), b"new");
+        (probed < FILES as f64 / 10.0).then_some(())
+    });
+}

@@ -30,6 +30,9 @@ const AHEAD_BYTES_MAX: u64 = 4 * BYTES_PER_CHANGE;
 /// A mount that has changed no name for this long has finished its work for now.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
+/// A program that changes the entries of a listing is likely to go on, so each counts this often.
+const LISTED_WEIGHT: u32 = 5;
+
 /// Larger directories are not asked for.
 pub(crate) const ENTRIES_MAX: usize = NAMES_MAX / 2;
 
@@ -81,6 +84,15 @@ impl Wishes {
         let before = burst.changes;
         (burst.last, burst.changes) = (now, before.saturating_add(1));
         before
+    }
+
+    /// The change that has begun is of an existing entry, in a directory that is not delegated.
+    pub(crate) fn changes_entry_of(&mut self, ino: u64) {
+        if let Some(burst) = &mut self.burst
+            && self.tree.was_just_listed(ino, burst.began)
+        {
+            burst.changes = burst.changes.saturating_add(LISTED_WEIGHT - 1);
+        }
     }
 
     /// Ends the burst. No request that is under way will lead to deferred operations.
@@ -298,6 +310,21 @@ mod tests {
         let (mut wishes, now) = (Wishes::default(), Instant::now());
         let begun = [0, 1, 2, 4].map(|gaps| wishes.change_begins(now + BURST_GAP * gaps));
         assert_eq!(begun, [0, 1, 2, 0]);
+    }
+
+    #[test]
+    fn fewer_changes_wait_in_a_directory_that_was_just_listed() {
+        let waiting = |listed_before| {
+            let (mut wishes, listed) = (Wishes::default(), Instant::now());
+            let now = listed + Duration::from_secs(listed_before);
+            wishes.tree.listed(7, listed);
+            (1..100).find(|_| {
+                wishes.change_begins(now);
+                wishes.changes_entry_of(7);
+                wishes.busy_for(now).is_some()
+            })
+        };
+        assert_eq!([0, 60].map(waiting), [7, 32].map(Some));
     }
 
     #[test]

@@ -59,6 +59,13 @@ impl State {
         self.nodes.get(&ino).is_some_and(|it| it.known_seq == 0)
     }
 
+    /// Whether the version `data_seq` of a file results from this mount's deferred operations alone.
+    pub(crate) fn is_written_only_here(&self, ino: u64, data_seq: u64) -> bool {
+        self.is_made_here(ino)
+            && !self.is_frozen()
+            && self.known(ino).is_some_and(|it| it.data_seq == data_seq)
+    }
+
     /// Whether the delegation of its directory covers the attributes of an old file, and no change
     /// of this mount is under way that the cluster's responses about it could lack.
     fn is_covered_and_settled(&self, ino: u64) -> bool {

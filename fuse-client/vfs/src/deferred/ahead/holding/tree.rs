@@ -74,6 +74,12 @@ impl Tree {
         self.listed.contains(&ino)
     }
 
+    /// Whether a program has listed the directory for the burst that `began` then.
+    pub(super) fn was_just_listed(&self, ino: u64, began: Instant) -> bool {
+        let listed = self.listed.peek(&ino);
+        listed.is_some_and(|at| *at + DESCENT >= began)
+    }
+
     /// Forgets the prediction, but not what has to be returned.
     pub(super) fn restart(&mut self) {
         self.changed.clear();
@@ -100,11 +106,7 @@ impl Tree {
         if !self.changed.insert(ino) || self.changed.len() == 1 {
             return Vec::new();
         }
-        let is_listed = |it: &u64| {
-            self.listed
-                .peek(it)
-                .is_some_and(|at| *at + DESCENT >= began)
-        };
+        let is_listed = |it: &u64| self.was_just_listed(*it, began);
         let above = std::iter::successors(parent_of(ino), |it| parent_of(*it));
         let mut path = vec![ino];
         path.extend(above.take(DEPTH_MAX).take_while(is_listed));
