@@ -4,25 +4,22 @@
 //! - [`disk`]: runs of pages as they lie in the object, verified whenever they are read, kept over a restart
 //! - [`disks`]: several of them as one
 //! - `disk_file`: one file of the disk tier
-//! - `direct_write`, `drop_behind`: keep files out of the page cache that it would otherwise hold twice
-//! - `pace`: which of those two a file takes
+//! - `write_rate`: how much read-ahead may wait for the disk tier's writer
 //! - `nowait`: reads that never wait for a disk; `open_run`: a file that is open for them
 //! - `preload`: read-ahead in a file
 //! - [`slots`]: which part of a cache directory a mount has
 //! - [`two_lists`]: what caches evict first; one scan does not drive out what is used often
 
-pub(crate) mod direct_write;
 pub mod disk;
 pub(crate) mod disk_file;
 pub mod disks;
-mod drop_behind;
 pub mod memory;
 mod nowait;
 mod open_run;
-mod pace;
 mod preload;
 pub mod slots;
 pub mod two_lists;
+mod write_rate;
 
 use heliofs_proto::ids::SegmentId;
 
@@ -37,12 +34,4 @@ pub struct PageKey {
     pub frame: FrameNumber,
     /// The page of the frame.
     pub page: u32,
-}
-
-/// Whether a new file of the disk tier stays in the kernel's page cache.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum PageCache {
-    Keep,
-    /// The kernel caches the same data for its reader.
-    Drop,
 }

@@ -21,11 +21,10 @@ use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
 use self::direct::OpenRuns;
-use super::disk_file::{self, Found, Io, RunKey, length_of};
-use super::drop_behind::DropBehind;
-use super::pace::{Backlog, Pace};
+use super::disk_file::{self, Found, RunKey, length_of};
+use super::slots;
 use super::two_lists::TwoLists;
-use super::{PageCache, slots};
+use super::write_rate::WriteRate;
 use crate::metrics::Metrics;
 use crate::segment::page::{Page, PageIdentity};
 use crate::store::options::DiskCacheOptions;
@@ -67,8 +66,7 @@ struct Inner {
     failing: AtomicBool,
     /// The kernel and the file system support [`DiskTier::read_cached`], as far as is known.
     can_read_cached: AtomicBool,
-    drop_behind: DropBehind,
-    pace: Mutex<Pace>,
+    write_rate: Mutex<WriteRate>,
     metrics: Arc<Metrics>,
     /// Held as long as the slot is in use.
     slot: slots::Slot,
@@ -90,7 +88,6 @@ enum Job {
         key: RunKey,
         origin: PageIdentity,
         raw: Vec<Bytes>,
-        page_cache: PageCache,
     },
     Forget(SegmentId),
     Flush(tokio::sync::oneshot::Sender<()>),
@@ -129,8 +126,7 @@ impl DiskTier {
             full: AtomicBool::new(false),
             failing: AtomicBool::new(false),
             can_read_cached: AtomicBool::new(true),
-            drop_behind: DropBehind::start().map_err(invalid)?,
-            pace: Mutex::default(),
+            write_rate: Mutex::default(),
             metrics,
             slot,
         });
@@ -234,10 +230,10 @@ impl DiskTier {
 
     /// How long the queue may grow for a run, even beyond its usual limits. Only read-ahead gets
     /// more, because its budget includes the queue.
-    pub(super) fn earned_queue_bytes(&self, page_cache: PageCache) -> u64 {
-        match page_cache {
-            PageCache::Drop => self.inner.pace.lock().queue_bytes(Instant::now()),
-            PageCache::Keep => 0,
+    pub(super) fn earned_queue_bytes(&self, is_read_ahead: bool) -> u64 {
+        match is_read_ahead {
+            true => self.inner.write_rate.lock().queue_bytes(Instant::now()),
+            false => 0,
         }
     }
 
@@ -266,7 +262,7 @@ impl DiskTier {
             first,
             count,
         };
-        self.insert_chunks(key, origin, vec![raw], PageCache::Keep);
+        self.insert_chunks(key, origin, vec![raw], false);
     }
 
     /// As [`Self::insert`], for pages that are given in pieces.
@@ -275,21 +271,16 @@ impl DiskTier {
         key: RunKey,
         origin: PageIdentity,
         raw: Vec<Bytes>,
-        page_cache: PageCache,
+        is_read_ahead: bool,
     ) {
         let bytes = length_of(&raw);
-        let bytes_max = PENDING_BYTES_MAX.max(self.earned_queue_bytes(page_cache));
+        let bytes_max = PENDING_BYTES_MAX.max(self.earned_queue_bytes(is_read_ahead));
         if self.inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > bytes_max {
             self.inner.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.inner.metrics.disk_writes_skipped.inc();
             return;
         }
-        self.send(Job::Write {
-            key,
-            origin,
-            raw,
-            page_cache,
-        });
+        self.send(Job::Write { key, origin, raw });
     }
 
     /// Removes what is cached of a deleted segment.
@@ -418,13 +409,8 @@ impl Inner {
                 return;
             }
             match job {
-                Job::Write {
-                    key,
-                    origin,
-                    raw,
-                    page_cache,
-                } => {
-                    self.write(&key, &origin, &raw, page_cache);
+                Job::Write { key, origin, raw } => {
+                    self.write(&key, &origin, &raw);
                     self.pending_bytes
                         .fetch_sub(length_of(&raw), Ordering::Relaxed);
                 }
@@ -455,7 +441,7 @@ impl Inner {
         }
     }
 
-    fn write(&self, key: &RunKey, origin: &PageIdentity, raw: &[Bytes], page_cache: PageCache) {
+    fn write(&self, key: &RunKey, origin: &PageIdentity, raw: &[Bytes]) {
         let covered = |run: RunKey| run.pages().end >= key.pages().end;
         if self
             .index
@@ -475,7 +461,7 @@ impl Inner {
                 return;
             }
         }
-        let write = || self.write_file(key, origin, raw, page_cache);
+        let write = || disk_file::write(&self.directory, key, origin, raw);
         let mut written = write();
         // The free-space ratio may be 0, and it knows nothing of quotas and inodes. Twice the length
         // leaves room for the file system's own blocks.
@@ -487,10 +473,8 @@ impl Inner {
         self.show_full(is_full);
         self.failing.store(written.is_err(), Ordering::Relaxed);
         match written {
-            Ok((length, how)) => {
-                if page_cache == PageCache::Drop && how == Io::Buffered {
-                    self.drop_behind.add(key.path(&self.directory));
-                }
+            Ok(length) => {
+                self.write_rate.lock().record(Instant::now(), length);
                 let replaced = self.index.lock().add(*key, length);
                 if let Some(replaced) = replaced {
                     self.drop_run(&replaced);
@@ -505,28 +489,6 @@ impl Inner {
             }
         }
         self.evict_down_to(self.options.bytes_max);
-    }
-
-    fn write_file(
-        &self,
-        key: &RunKey,
-        origin: &PageIdentity,
-        raw: &[Bytes],
-        page_cache: PageCache,
-    ) -> io::Result<(u64, Io)> {
-        let backlog = Backlog {
-            queued_bytes: self.pending_bytes.load(Ordering::Relaxed),
-            has_dirty_files: !self.drop_behind.is_idle(),
-        };
-        let begun = Instant::now();
-        let how = match page_cache {
-            PageCache::Drop => self.pace.lock().choose(backlog, begun),
-            PageCache::Keep => Io::Buffered,
-        };
-        let written = disk_file::write(&self.directory, key, origin, raw, how);
-        let took = begun..Instant::now();
-        self.pace.lock().record(how, took, length_of(raw));
-        written
     }
 
     /// Evicts at least so many bytes, or all. Returns whether there were any.

@@ -25,14 +25,17 @@ use heliofs_proto::ids::{SegmentId, VolumeId};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::libc::{EMFILE, ENFILE};
 
-use super::{direct_write, preload};
+use super::preload;
 use crate::FrameNumber;
 use crate::segment::layout::{PAGE_HEADER_BYTES, PAGE_STRIDE};
 use crate::segment::page::{Page, PageIdentity, page_bytes_at, take_page};
 
 /// The file's first bytes.
 const MAGIC: [u8; 8] = *b"HELIOPG1";
-pub(super) const HEADER_BYTES: usize = 32;
+const HEADER_BYTES: usize = 32;
+
+/// Allocating a smaller file ahead is not worth a system call.
+const ALLOCATED_BYTES_MIN: u64 = 512 << 10;
 
 /// Names a file of the tier: pages `[first, first + count)` of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -77,22 +80,13 @@ impl RunKey {
     }
 }
 
-/// How a file is written.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Io {
-    Buffered,
-    Direct,
-}
-
-/// Writes `raw`, the pages of `key`, whose headers carry `origin`. Returns the file's length and how
-/// it was written, since direct I/O is not always possible.
+/// Writes `raw`, the pages of `key`, whose headers carry `origin`. Returns the file's length.
 pub(super) fn write(
     directory: &Path,
     key: &RunKey,
     origin: &PageIdentity,
     raw: &[Bytes],
-    mut how: Io,
-) -> io::Result<(u64, Io)> {
+) -> io::Result<u64> {
     let path = key.path(directory);
     let beside = path.with_extension("tmp");
     let mut header = [0; HEADER_BYTES];
@@ -107,6 +101,7 @@ pub(super) fn write(
     sum.update(&key.frame.0.to_le_bytes());
     sum.update(&key.first.to_le_bytes());
     header[28..32].copy_from_slice(&sum.finalize().to_le_bytes());
+    let length = HEADER_BYTES as u64 + length_of(raw);
     let create = || File::create(&beside);
     let written = create()
         .or_else(|error| match (error.kind(), beside.parent()) {
@@ -117,16 +112,9 @@ pub(super) fn write(
             _ => Err(error),
         })
         .and_then(|mut file| {
-            let is_written = match (how, raw) {
-                (Io::Direct, [data]) => direct_write::write(&file, &header, data)?,
-                _ => false,
-            };
-            if !is_written {
-                how = Io::Buffered;
-                allocate(&file, HEADER_BYTES as u64 + length_of(raw));
-                let chunks = std::iter::once(&header[..]).chain(raw.iter().map(|chunk| &chunk[..]));
-                write_all(&mut file, &mut chunks.map(IoSlice::new).collect::<Vec<_>>())?;
-            }
+            allocate(&file, length);
+            let chunks = std::iter::once(&header[..]).chain(raw.iter().map(|chunk| &chunk[..]));
+            write_all(&mut file, &mut chunks.map(IoSlice::new).collect::<Vec<_>>())?;
             std::fs::rename(&beside, &path)
         });
     if let Err(error) = written {
@@ -138,7 +126,7 @@ pub(super) fn write(
         }
         return Err(error);
     }
-    Ok((HEADER_BYTES as u64 + length_of(raw), how))
+    Ok(length)
 }
 
 pub(super) fn length_of(chunks: &[Bytes]) -> u64 {
@@ -147,7 +135,7 @@ pub(super) fn length_of(chunks: &[Bytes]) -> u64 {
 
 /// Allocates a large file at once, which costs ext4 less CPU time than a delayed allocation.
 fn allocate(file: &File, length: u64) {
-    if length >= direct_write::UNCACHED_BYTES_MIN as u64
+    if length >= ALLOCATED_BYTES_MIN
         && let Err(error) = fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, length as _)
     {
         // If the disk is full or broken, the write reports it.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 
+use super::PageKey;
 use super::disk::DiskTier;
 use super::disk_file::RunKey;
-use super::{PageCache, PageKey};
 use crate::metrics::Metrics;
 use crate::segment::page::{Page, PageIdentity};
 use crate::store::options::DiskCacheOptions;
@@ -139,8 +139,8 @@ impl Disks {
     }
 
     /// As [`DiskTier::earned_queue_bytes`], for all disks together.
-    pub(crate) fn earned_queue_bytes(&self, page_cache: PageCache) -> u64 {
-        let earned = |disk: &DiskTier| disk.earned_queue_bytes(page_cache);
+    pub(crate) fn earned_queue_bytes(&self, is_read_ahead: bool) -> u64 {
+        let earned = |disk: &DiskTier| disk.earned_queue_bytes(is_read_ahead);
         self.0.iter().map(earned).sum()
     }
 
@@ -150,10 +150,10 @@ impl Disks {
         key: RunKey,
         origin: PageIdentity,
         raw: Vec<Bytes>,
-        page_cache: PageCache,
+        is_read_ahead: bool,
     ) {
         self.of(key.segment)
-            .insert_chunks(key, origin, raw, page_cache);
+            .insert_chunks(key, origin, raw, is_read_ahead);
     }
 
     /// As [`DiskTier::may_have`].

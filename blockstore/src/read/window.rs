@@ -108,7 +108,7 @@ impl ReadAhead {
     }
 
     /// Says whether the kernel caches what is read from now on, as it does for a mount without
-    /// O_DIRECT. The disk tier then leaves no second copy of the read-ahead in the page cache.
+    /// O_DIRECT. More of the read-ahead may then wait for the disk tier's writer.
     #[doc(hidden)]
     pub fn set_feeds_kernel(&mut self, feeds_kernel: bool) {
         self.feeds_kernel = feeds_kernel;
