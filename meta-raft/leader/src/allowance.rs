@@ -2,19 +2,22 @@
 //!
 //! `budget` decides, and this file connects it to the streams, the records and the clock. Nothing
 //! is replicated: an allowance ends with its stream, and a new leader measures what is stored.
+//! `load` finds the streams that flood the log, and `gate` paces their commands.
 
 mod budget;
+mod gate;
+mod load;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use heliofs_proto::v1::{self, change::Op as Change, command::Op};
 use meta_core::{Corruption, query};
 use parking_lot::Mutex;
 
-use self::budget::{Budget, PERIOD};
+use self::budget::{Budget, InlineData, PERIOD};
 use crate::Leader;
 use crate::hub::{Hub, VolumeSessions};
 use crate::interest::StreamId;
@@ -94,10 +97,27 @@ impl Account {
         }
         for request in &frame.requests {
             if let Some(v1::request::Body::Command(command)) = &request.body {
-                let has_data = has_inline_data(command);
-                self.budget.lock().command(self.stream, has_data, now);
+                let data = inline_data(command);
+                self.budget.lock().command(self.stream, data, now);
             }
         }
+    }
+
+    /// Whether the stream's commands have to pass the gate.
+    pub(crate) fn is_paced(&self) -> bool {
+        self.budget.lock().is_paced(self.stream)
+    }
+
+    /// The turn for commands that begin to wait now.
+    pub(crate) fn next_turn(&self) -> u64 {
+        self.budget.lock().gate.next_turn()
+    }
+
+    /// Passes the gate, or returns the least time until the `awaited` turn.
+    pub(crate) fn enter(&self, awaited: u64) -> Result<Arc<Turn>, Duration> {
+        let number = self.budget.lock().gate.enter(awaited, Instant::now())?;
+        let budget = Arc::clone(&self.budget);
+        Ok(Arc::new(Turn { budget, number }))
     }
 
     /// Adds the current allowance to a welcome, a pong or the reply to a command.
@@ -130,18 +150,39 @@ impl fmt::Debug for Account {
     }
 }
 
-/// Whether the command carries data that has to move to the bucket later.
-fn has_inline_data(command: &v1::Command) -> bool {
-    let counts = |extents: &[v1::Extent]| extents.iter().any(|it| it.inline_charge() > 0);
-    match &command.op {
-        Some(Op::Commit(commit)) => commit.files.iter().any(|file| counts(&file.extents)),
-        Some(Op::Put(put)) => counts(&put.extents),
-        Some(Op::Batch(batch)) => batch
-            .changes
-            .iter()
-            .any(|it| matches!(&it.op, Some(Change::Commit(file)) if counts(&file.extents))),
-        _ => false,
+/// A stream's part in a turn of the gate. Its commands share this until they have been applied.
+pub(crate) struct Turn {
+    budget: Arc<Mutex<Budget>>,
+    number: u64,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.budget.lock().gate.leave(self.number, Instant::now());
     }
+}
+
+fn inline_data(command: &v1::Command) -> InlineData {
+    let mut data = InlineData::default();
+    let mut add = |extents: &[v1::Extent]| {
+        let bytes: u64 = extents.iter().map(|it| it.inline_bytes.len() as u64).sum();
+        data.files += u64::from(bytes > 0);
+        data.bytes += bytes;
+        data.needs_allowance |= extents.iter().any(|it| it.inline_charge() > 0);
+    };
+    match &command.op {
+        Some(Op::Commit(commit)) => commit.files.iter().for_each(|file| add(&file.extents)),
+        Some(Op::Put(put)) => add(&put.extents),
+        Some(Op::Batch(batch)) => {
+            for change in &batch.changes {
+                if let Some(Change::Commit(file)) = &change.op {
+                    add(&file.extents);
+                }
+            }
+        }
+        _ => {}
+    }
+    data
 }
 
 /// Measures the stored inline data in each period, until dropped. Damage stops the node.

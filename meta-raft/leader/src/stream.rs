@@ -5,6 +5,7 @@
 
 mod holds;
 pub(crate) mod mutation;
+mod pacing;
 mod reclaim;
 mod reveal;
 mod round;
@@ -12,7 +13,7 @@ mod subtree;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
@@ -94,6 +95,9 @@ struct Work {
     held: usize,
     /// Each round that has yet to send the response to a lock request holds a clone.
     unsent_locks: Arc<()>,
+    /// Commands that wait at the gate, in order, with their request IDs. They count in `weight`.
+    paced: Vec<(u64, v1::Command)>,
+    awaited_turn: u64,
 }
 
 impl Work {
@@ -118,7 +122,14 @@ impl SessionStream {
         let mut lapsed = caller.lapsed();
         loop {
             self.admit(&mut backlog, &mut work);
-            if bye && work.futures.is_empty() && backlog.is_empty() {
+            let mut pause = Duration::ZERO;
+            if !work.paced.is_empty() {
+                match self.pass_gate(&mut work) {
+                    // Rejected commands may have freed weight for the backlog.
+                    Ok(()) => continue,
+                    Err(wait) => pause = wait,
+                }
+            } else if bye && work.futures.is_empty() && backlog.is_empty() {
                 self.leave_for_good().await;
                 return;
             }
@@ -149,6 +160,7 @@ impl SessionStream {
                         break;
                     }
                 },
+                () = tokio::time::sleep(pause), if !work.paced.is_empty() => {}
                 () = self.outbox.room(), if !has_room => {}
                 Some(peers) = peers.next() => self.outbox.send(Outgoing::Peers(peers)),
                 () = self.outbox.closed() => break,
@@ -218,11 +230,9 @@ impl SessionStream {
             };
             let weight = weight(&body);
             let id = request.id;
-            let confined = self.confined.as_ref();
-            let entered = confined.map_or(Ok(()), |confined| confined.enter(&mut body));
-            let refused = self.rights.refuse(&body).or(entered.err());
-            if let Some(error) = refused
-                && !matches!(body, Body::Command(_))
+            // A command is checked when it begins, which may be later.
+            if !matches!(body, Body::Command(_))
+                && let Some(error) = self.check_token(&mut body)
             {
                 self.respond(id, refusal(error));
                 continue;
@@ -230,11 +240,7 @@ impl SessionStream {
             let mut begin_chore =
                 |chore| work.begin(weight, self.clone().chore(id, weight, chore).boxed());
             match body {
-                Body::Command(command) => {
-                    if let Some(future) = self.mutation(id, command, refused) {
-                        work.begin(weight, future.boxed());
-                    }
-                }
+                Body::Command(command) => self.admit_command(id, command, work),
                 Body::ReturnLease(returned) => {
                     let lease = returned.lease.unwrap_or_default();
                     if let Some(mut soft) = self.soft() {
@@ -332,6 +338,13 @@ impl SessionStream {
         if !round.reads.is_empty() || !round.confirmed.is_empty() {
             self.begin_round(round, work);
         }
+    }
+
+    /// Confines a request to the token's directory, and returns the error if the token forbids it.
+    fn check_token(&self, body: &mut Body) -> Option<FsError> {
+        let confined = self.confined.as_ref();
+        let entered = confined.map_or(Ok(()), |confined| confined.enter(body));
+        self.rights.refuse(body).or(entered.err())
     }
 
     fn begin_round(self: &Arc<Self>, round: Round, work: &mut Work) {

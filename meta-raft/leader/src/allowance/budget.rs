@@ -11,6 +11,8 @@ use heliofs_proto::ids::VolumeId;
 use heliofs_proto::limits::INLINE_VOLUME_CHARGE_MAX;
 
 use super::InlineUsage;
+use super::gate::Gate;
+use super::load::{self, Load};
 use crate::interest::StreamId;
 
 /// Bytes per second. It sustains one database that commits two pages 600 times a second.
@@ -20,9 +22,6 @@ const RATE_MAX: u64 = 1 << 40;
 /// The token bucket holds this many seconds of the rate. Streams above their share cannot use the
 /// last one.
 const BURST_SECONDS: u64 = 3;
-/// The rate is divided by this while streams above their share compete with others for the log.
-/// The full rate can keep the log busy all the time, and every other command would then queue.
-const CONTENTION_DIVISOR: u64 = 4;
 /// What a command counts beside its data, because it needs a sync on each node at any size.
 const COMMAND_COST: u64 = 16 << 10;
 
@@ -39,6 +38,15 @@ const IDLE_WINDOW_MAX: u64 = 1 << 20;
 const PERIODS_PER_SECOND: u64 = 4;
 /// The time between two calls of [`Budget::end_period`].
 pub(super) const PERIOD: Duration = Duration::from_millis(1000 / PERIODS_PER_SECOND);
+
+/// The inline data in one command.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct InlineData {
+    pub(super) files: u64,
+    pub(super) bytes: u64,
+    /// Whether some of it has to move to the bucket later.
+    pub(super) needs_allowance: bool,
+}
 
 /// The sums of a volume or of the cluster.
 #[derive(Debug, Default)]
@@ -85,6 +93,7 @@ struct Stream {
     is_above_share: bool,
     /// Whether it has sent a command in this period and in the last one.
     sent_command: [bool; 2],
+    load: Load,
 }
 
 impl Stream {
@@ -101,6 +110,7 @@ pub(super) struct Budget {
     debt: u64,
     refilled: Instant,
     is_contended: bool,
+    pub(super) gate: Gate,
     pub(super) is_disk_short: bool,
     spent: u64,
     cluster: Pool,
@@ -115,6 +125,7 @@ impl Budget {
             debt: 0,
             refilled: now,
             is_contended: false,
+            gate: Gate::new(now),
             is_disk_short: false,
             spent: 0,
             cluster: Pool::default(),
@@ -136,6 +147,7 @@ impl Budget {
             excess: 0,
             is_above_share: false,
             sent_command: [false; 2],
+            load: Load::default(),
         };
         self.streams.insert(id, stream);
         let pool = self.volumes.entry(volume).or_default();
@@ -171,15 +183,20 @@ impl Budget {
     }
 
     /// The stream has sent a command.
-    pub(super) fn command(&mut self, id: StreamId, has_inline_data: bool, now: Instant) {
+    pub(super) fn command(&mut self, id: StreamId, data: InlineData, now: Instant) {
         let (stream, pools) = self.parts(id);
         for pool in pools {
             pool.active_streams += u64::from(!stream.is_active());
         }
         stream.sent_command[0] = true;
-        if has_inline_data {
+        stream.load.cost += data.files * COMMAND_COST + data.bytes;
+        if data.needs_allowance {
             self.charge(id, COMMAND_COST, now);
         }
+    }
+
+    pub(super) fn is_paced(&self, id: StreamId) -> bool {
+        self.is_contended && self.streams[&id].load.floods
     }
 
     /// Replaces the stream's window, and returns the total up to which the client may spend.
@@ -212,19 +229,25 @@ impl Budget {
         // are divided among volumes first, so that a volume gains nothing from more mounts.
         let active_volumes = self.volumes.values().filter(|it| it.active_streams > 0);
         let active_volumes = active_volumes.count().max(1) as u64;
-        let volume_share = self.current_rate() / PERIODS_PER_SECOND / 2 / active_volumes;
-        let (mut has_heavy, mut has_light) = (false, false);
+        // Tiny files are inline even at a rate of 0, and a few of them are not a flood.
+        let rate = if self.rate == 0 {
+            RATE_DEFAULT
+        } else {
+            self.rate
+        };
+        let volume_share = rate / PERIODS_PER_SECOND / 2 / active_volumes;
         for stream in self.streams.values_mut() {
             let share = volume_share / self.volumes[&stream.volume].active_streams.max(1);
             // A long flood is forgiven soon after its end, but one flush is always paid in full.
             let excess_max = (share * PERIODS_PER_SECOND).max(IDLE_WINDOW_MAX);
             stream.excess = stream.excess.saturating_sub(share).min(excess_max);
             stream.is_above_share = stream.excess > 0;
-            has_heavy |= stream.is_above_share;
-            has_light |= !stream.is_above_share && stream.sent_command[0];
+            stream
+                .load
+                .end_period(share, stream.sent_command[0], self.is_contended);
             stream.sent_command = [false, stream.sent_command[0]];
         }
-        self.is_contended = has_heavy && has_light;
+        self.is_contended = load::is_contended(self.streams.values().map(|it| &it.load));
 
         self.cluster.end_period(stored.values().sum());
         self.volumes.retain(|id, pool| {
@@ -270,17 +293,9 @@ impl Budget {
         (BURST_SECONDS * self.rate).saturating_sub(self.debt)
     }
 
-    fn current_rate(&self) -> u64 {
-        if self.is_contended {
-            self.rate.div_ceil(CONTENTION_DIVISOR)
-        } else {
-            self.rate
-        }
-    }
-
     fn refill(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(self.refilled);
-        let tokens = (elapsed.as_secs_f64() * self.current_rate() as f64) as u64;
+        let tokens = (elapsed.as_secs_f64() * self.rate as f64) as u64;
         // Otherwise frequent calls would round a low rate down to nothing.
         if tokens > 0 {
             (self.debt, self.refilled) = (self.debt.saturating_sub(tokens), now);

@@ -10,6 +10,7 @@ use prost::Message;
 
 use super::holds::Wanted;
 use super::{Done, SessionStream, all_returned};
+use crate::allowance::Turn;
 use crate::confined::numbers_of_command;
 use crate::outbox::Outgoing;
 use crate::soft::Makes;
@@ -26,6 +27,7 @@ impl SessionStream {
         id: u64,
         mut command: v1::Command,
         forbidden: Option<FsError>,
+        turn: Option<Arc<Turn>>,
     ) -> Option<impl Future<Output = Result<Done, Failed>> + Send + use<>> {
         command.volume = self.volume.id.0;
         command.session = self.session;
@@ -67,6 +69,8 @@ impl SessionStream {
                     reply
                 }
             };
+            // Waiting for other clients' caches does not use the log.
+            drop(turn);
             let outdated = outdates.given(&reply);
             stream.volume.caches_dropped(stream.session, outdated).await;
             let seq = reply.position.unwrap_or_default().seq;

@@ -58,9 +58,40 @@ impl Cluster {
             *self.stored.entry(client.volume).or_default() += bytes;
         }
         self.budget.report(id, client.spent, self.now);
-        self.budget.command(id, is_inline, self.now);
+        let files = u64::from(is_inline);
+        let data = InlineData {
+            files,
+            bytes: files * bytes,
+            needs_allowance: is_inline,
+        };
+        self.budget.command(id, data, self.now);
         client.limit = self.budget.grant(id, false, self.now);
         is_inline
+    }
+
+    /// Sends a command with this many files that need no allowance.
+    fn commit_tiny(&mut self, id: u64, files: u64) {
+        let data = InlineData {
+            files,
+            bytes: files * 2 * KIB,
+            needs_allowance: false,
+        };
+        self.budget.command(id, data, self.now);
+    }
+
+    /// Each client sends ten commands a second, with this many tiny files in each. Returns for how
+    /// many milliseconds each was paced.
+    fn paced_ms(&mut self, seconds: u64, files: [u64; 2]) -> [u64; 2] {
+        let mut paced = [0; 2];
+        self.run(seconds, |it, ms| {
+            for (id, files) in (0_u64..).zip(files) {
+                if ms.is_multiple_of(100) {
+                    it.commit_tiny(id, files);
+                }
+                paced[id as usize] += u64::from(it.budget.is_paced(id));
+            }
+        });
+        paced
     }
 
     /// Calls `step` with the number of each millisecond. Every client pings once in each period.
@@ -106,14 +137,43 @@ fn a_flood_gets_the_rate_whatever_the_size_of_its_writes() {
 
 #[test]
 fn a_flood_yields_to_other_clients_and_leaves_them_allowance() {
-    let (mut cluster, mut cost) = (Cluster::new([1, 1]), 0);
+    let mut cluster = Cluster::new([1, 1]);
     cluster.run(20, |it, ms| {
-        cost += it.flood(0, 4 * KIB);
+        it.flood(0, 4 * KIB);
         assert!(!ms.is_multiple_of(200) || it.flush(1, 64 * KIB));
     });
-    assert!(cost <= (20 / CONTENTION_DIVISOR + BURST_SECONDS) * RATE_DEFAULT);
+    assert!(cluster.budget.is_paced(0) && !cluster.budget.is_paced(1));
     let fresh = cluster.join(1);
     assert!(cluster.flush(fresh, 256 * KIB));
+}
+
+#[test]
+fn a_flood_of_tiny_files_stays_paced_until_it_ends() {
+    let mut cluster = Cluster::new([1, 1]);
+    cluster.paced_ms(1, [60, 0]);
+    // The share is about 23 files in each command.
+    assert_eq!(cluster.paced_ms(10, [15, 0]), [10_000, 0]);
+    cluster.paced_ms(2, [0, 0]);
+    assert_eq!(cluster.paced_ms(5, [15, 0]), [0, 0]);
+}
+
+#[test]
+fn similar_writers_are_not_paced() {
+    for files in [[100, 100], [26, 20]] {
+        assert_eq!(Cluster::new([1, 1]).paced_ms(10, files), [0, 0]);
+    }
+}
+
+#[test]
+fn tiny_files_beside_stray_commands_are_not_paced_and_cost_no_allowance() {
+    Cluster::new([1, 1]).run(10, |it, ms| {
+        it.commit_tiny(0, 10);
+        if ms % 1000 < 5 {
+            it.commit_tiny(1, 0);
+        }
+        assert!(!it.budget.is_paced(0) && !it.budget.streams[&0].is_above_share);
+        assert_eq!(it.budget.debt, 0);
+    });
 }
 
 #[test]

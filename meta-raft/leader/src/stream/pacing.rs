@@ -1,0 +1,68 @@
+//! Queues the commands of a stream that floods the log, until the cluster's gate lets them pass.
+//!
+//! A queued command has not been screened and holds nothing, as if it were still in the network.
+//! If the stream ends, the client sends it again under the same sequence.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use heliofs_proto::v1::{self, request::Body};
+
+use super::{SessionStream, Work};
+use crate::allowance::Turn;
+
+/// A waiting stream notices a recall, or the end of the contention, within this time.
+const RECHECK: Duration = Duration::from_millis(10);
+
+impl SessionStream {
+    /// Begins a command or queues it. It never overtakes a queued one.
+    pub(super) fn admit_command(self: &Arc<Self>, id: u64, command: v1::Command, work: &mut Work) {
+        work.weight += 1;
+        if work.paced.is_empty() {
+            match &self.account {
+                Some(account) if account.is_paced() => work.awaited_turn = account.next_turn(),
+                _ => return self.begin_command(id, command, None, work),
+            }
+        }
+        work.paced.push((id, command));
+    }
+
+    /// Empties the queue, or returns how long to wait before the next attempt.
+    pub(super) fn pass_gate(self: &Arc<Self>, work: &mut Work) -> Result<(), Duration> {
+        let Some(is_recalled) = self.soft().map(|it| it.recalls.is_waited_for(self.session)) else {
+            // The session has ended, or sends these commands again on its later stream.
+            work.weight -= std::mem::take(&mut work.paced).len();
+            return Ok(());
+        };
+        let turn = match &self.account {
+            Some(account) if account.is_paced() && !is_recalled => {
+                let entered = account.enter(work.awaited_turn);
+                Some(entered.map_err(|wait| wait.min(RECHECK))?)
+            }
+            _ => None,
+        };
+        for (id, command) in std::mem::take(&mut work.paced) {
+            self.begin_command(id, command, turn.clone(), work);
+        }
+        Ok(())
+    }
+
+    fn begin_command(
+        self: &Arc<Self>,
+        id: u64,
+        command: v1::Command,
+        turn: Option<Arc<Turn>>,
+        work: &mut Work,
+    ) {
+        let mut body = Body::Command(command);
+        let refused = self.check_token(&mut body);
+        let Body::Command(command) = body else {
+            unreachable!("a check does not change the kind of a request");
+        };
+        match self.mutation(id, command, refused, turn) {
+            Some(future) => work.futures.push(future.boxed()),
+            None => work.weight -= 1,
+        }
+    }
+}
