@@ -57,10 +57,10 @@ impl Outbox {
     /// Sends the deferred operations now, for a caller who will wait for them after other work.
     pub(crate) fn hasten(&self) {
         let ahead = &self.cx.coherence.ahead;
-        let last = ahead.lock().queue.last_deferred();
-        let turn = self.enqueue(Request::Barrier(last));
-        let status = ahead.lock().queue.status(turn.number);
-        if status == Status::Blocked {
+        let mut state = ahead.lock();
+        if state.queued() > 0 {
+            state.queue.hurry();
+            drop(state);
             ahead.work.notify_one();
         }
     }
