@@ -143,7 +143,11 @@ fn of_two_regions_that_are_cut_apart_only_one_acknowledges() {
         let config = ["config", &here_url, "--fence-store", store];
         let refused = source.run_with(&config, |command| s3.keys(command));
         assert_eq!(refused.code, 1, "{refused:?}");
-        let why = ["has been taken over by the cluster at", "is a mirror"];
+        let why = [
+            "has been taken over by the cluster at",
+            "is a mirror",
+            "another cluster has continued the volume",
+        ];
         assert!(
             why.iter().any(|why| refused.err.contains(why)),
             "{refused:?}"
