@@ -13,7 +13,7 @@ from .errors import Failure
 from .settings import BUILDS, Conditions
 
 # Raise this when a workload changes, so that older files are no longer merged.
-FORMAT = 5
+FORMAT = 6
 # These conditions do not affect the systems whose results are reused.
 HELIOFS_ONLY = ("mount_flags", "node_flags")
 
