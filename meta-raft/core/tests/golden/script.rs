@@ -243,6 +243,7 @@ impl Volume {
             };
             Ok(v1::Change {
                 accepts_terms: false,
+                undeferred: false,
                 caller: Some(v1::Caller {
                     uid: words.or("uid", 0)? as u32,
                     ..v1::Caller::default()

@@ -622,6 +622,7 @@ impl Writer {
             };
             changes.push(v1::Change {
                 accepts_terms: false,
+                undeferred: false,
                 ino,
                 replaces,
                 known_seq: None,

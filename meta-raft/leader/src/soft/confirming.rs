@@ -40,11 +40,24 @@ impl Outdates {
             ) if name.starts_with(b"system.posix_acl_") => {
                 Self::Known(vec![Cached::Permissions(*ino)])
             }
-            Some(Op::Batch(batch)) if let Some(op) = undeferred_rename(batch) => {
-                Self::names_in(&[op.parent])
-            }
-            // What other batches change has left the caches before the grant: see `Soft::cover`.
+            Some(Op::Batch(batch)) => Self::of_batch(batch),
             _ => Self::Nothing,
+        }
+    }
+
+    /// What deferred operations change has left the caches before the grant: see `Soft::cover`.
+    fn of_batch(batch: &v1::Batch) -> Self {
+        let mut directories = Vec::new();
+        for change in batch.changes.iter().filter(|it| it.undeferred) {
+            if let Some(Change::Rename(op)) = &change.op {
+                directories.extend([op.parent, op.new_parent]);
+            }
+        }
+        directories.dedup();
+        if directories.is_empty() {
+            Self::Nothing
+        } else {
+            Self::names_in(&directories)
         }
     }
 
@@ -59,18 +72,6 @@ impl Outdates {
             Self::IfReplacing if reply.replaced.is_none() => Self::Nothing,
             outdates => outdates,
         }
-    }
-}
-
-/// The rename of a batch that publishes a file outside a delegated directory. Deferred commits
-/// always travel in batches that have an ID.
-fn undeferred_rename(batch: &v1::Batch) -> Option<&v1::Rename> {
-    let [first, second] = &batch.changes[..] else {
-        return None;
-    };
-    match (&first.op, &second.op) {
-        (Some(Change::Commit(_)), Some(Change::Rename(op))) if batch.id == 0 => Some(op),
-        _ => None,
     }
 }
 
@@ -121,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_rename_in_a_batch_needs_confirmations_unless_it_was_deferred() {
-        let outdates = |id| {
+        let outdates = |undeferred| {
             let rename = Change::Rename(v1::Rename {
                 parent: 7,
                 new_parent: 7,
@@ -130,15 +131,16 @@ mod tests {
             let changes =
                 [Change::Commit(v1::FileCommit::default()), rename].map(|op| v1::Change {
                     op: Some(op),
+                    undeferred,
                     ..Default::default()
                 });
             let changes = changes.to_vec();
             Outdates::of(&v1::Command {
-                op: Some(Op::Batch(v1::Batch { changes, id })),
+                op: Some(Op::Batch(v1::Batch { changes, id: 0 })),
                 ..Default::default()
             })
         };
-        assert!(matches!(outdates(0), Outdates::Known(it) if it == [Cached::Names(7)]));
-        assert!(matches!(outdates(1), Outdates::Nothing));
+        assert!(matches!(outdates(true), Outdates::Known(it) if it == [Cached::Names(7)]));
+        assert!(matches!(outdates(false), Outdates::Nothing));
     }
 }

@@ -53,6 +53,7 @@ impl State {
             replaces,
             known_seq: covered.map(|node| node.known_seq),
             accepts_terms: true,
+            undeferred: false,
         };
         let operation = Operation {
             change,

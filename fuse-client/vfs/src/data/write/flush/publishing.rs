@@ -94,6 +94,10 @@ impl Data {
                 accepts_terms: true,
                 ..v1::Change::default()
             };
+            let rename = v1::Change {
+                undeferred: true,
+                ..rename
+            };
             // The cluster remembers one ID for each mount, which belongs to its deferred operations.
             let changes = vec![commit, rename];
             Op::Batch(v1::Batch { changes, id: 0 })
