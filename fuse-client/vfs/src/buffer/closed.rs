@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use heliofs_proto::v1;
 use parking_lot::Mutex;
 
 use super::kept::Kept;
@@ -32,6 +33,8 @@ impl Inherited {
 pub(crate) struct ClosedData {
     arena: OnceLock<Arc<Arena>>,
     pub(crate) inherited: Mutex<BTreeMap<u64, Inherited>>,
+    /// The crashed worker's queued commits that have taken effect, until its records are read.
+    pub(crate) committed: Mutex<BTreeMap<u64, v1::FileCommit>>,
 }
 
 impl ClosedData {

@@ -20,6 +20,7 @@ pub(crate) mod at_end;
 pub(crate) mod backlog;
 pub(crate) mod closed;
 pub mod conflict;
+mod duplicates;
 pub mod flush;
 pub mod flusher;
 pub mod inline;

@@ -113,46 +113,13 @@ impl Data {
         }))
     }
 
-    /// Drops a crashed worker's copy of the data if the commit has all of it. A second commit would
-    /// conflict with what other clients have done to the file since the first.
-    fn forget_inherited(&self, commit: &v1::FileCommit) {
-        let mut inherited = self.cx.coherence.inodes.closed.inherited.lock();
-        let Some(file) = inherited.get(&commit.ino).map(|it| &it.file) else {
-            return;
-        };
-        // The copy may have to cover an outdated staged record, or bring the time of a later write.
-        if self.storage.stages() || file.facts.mtime > commit.mtime {
-            return;
-        }
-        let store = self.store();
-        let extents = commit
-            .extents
-            .iter()
-            .map(|it| store.decrypt_inline(it.clone()));
-        let extents = match extents.collect::<Result<Vec<_>, _>>() {
-            Ok(extents) => extents,
-            Err(error) => {
-                tracing::warn!(ino = commit.ino, %error, "committing recovered data again");
-                return;
-            }
-        };
-        let committed = extents
-            .iter()
-            .flat_map(|it| (it.offset..).zip(it.inline_bytes.iter()));
-        let kept = file
-            .parts
-            .iter()
-            .flat_map(|(offset, bytes)| (*offset..).zip(bytes));
-        if kept.eq(committed) {
-            inherited.remove(&commit.ino);
-        }
-    }
-
     /// A batch has applied this commit at `at`. It is still in the queue, so whatever else changes
     /// the file's content waits for it.
     pub(crate) fn queued_commit_applied(&self, commit: &v1::FileCommit, at: Position) {
         self.mover.committed(commit.ino, &commit.extents);
-        self.forget_inherited(commit);
+        if self.cx.coherence.ahead.lock().queue.is_recovering() {
+            self.inherited_commit_applied(commit);
+        }
         let Some(inode) = self.cx.coherence.inodes.get(commit.ino) else {
             return;
         };

@@ -54,6 +54,7 @@ impl Recovery {
     /// See [`crate::Fs::resume`].
     pub(crate) async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
         self.resume_staged(found).await?;
+        self.data.drop_closed_duplicates();
         self.resume_closed_files().boxed().await
     }
 
@@ -88,7 +89,9 @@ impl Recovery {
         files.sort_by_key(|(_, records)| records[0].0.number);
         let count = files.len();
         for (ino, records) in files {
-            self.resume_file(staging, ino, records).await?;
+            if !self.data.drop_staged_duplicate(staging, &records).await {
+                self.resume_file(staging, ino, records).await?;
+            }
         }
         if count > 0 {
             tracing::info!(
