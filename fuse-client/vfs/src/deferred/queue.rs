@@ -250,6 +250,17 @@ impl Queue {
         outcome
     }
 
+    /// The operations whose callers still wait, and on whose inodes nothing later was deferred.
+    pub(super) fn unacknowledged(&self) -> Vec<u64> {
+        self.entries
+            .values()
+            .filter(|entry| entry.waiter.as_ref().is_some_and(|it| !it.is_closed()))
+            .filter_map(Entry::deferred)
+            .filter(|queued| self.last_on(&queued.inos) == queued.number)
+            .map(|queued| queued.number)
+            .collect()
+    }
+
     /// Passes the cluster's verdict on an operation to the caller that waits for it, if any.
     pub(super) fn resolve(&mut self, number: u64, verdict: FsResult<()>) {
         let entry = self.entries.get_mut(&number);

@@ -30,7 +30,8 @@ pub(crate) enum Rejected {
 }
 
 /// Removes the lost operations from the queue, records them and returns them. `parent_of` gives the
-/// parent of a directory as far as it is known.
+/// parent of a directory as far as it is known. An operation whose caller gets the error is
+/// removed too, but it is not a loss.
 pub(crate) fn reject(
     queue: &mut Queue,
     ledger: &Ledger,
@@ -45,13 +46,14 @@ pub(crate) fn reject(
             (Some(number), loser.map(|loser| (loser, winner.ino)))
         }
     };
+    let unacknowledged = queue.unacknowledged();
     if let Some(number) = first {
         queue.resolve(number, Err(errno));
     }
     let loss = Loss::of_operation(Cause::RejectedOperation, errno);
     let mut incomplete = HashSet::new();
     let unknown_trees = queue.forgotten_trees();
-    queue.revise(|queued| {
+    let mut lost = queue.revise(|queued| {
         if let Some((loser, winner)) = merged {
             reparent(queued, loser, winner);
         }
@@ -69,6 +71,9 @@ pub(crate) fn reject(
         };
         if !depends && first.is_some_and(|first| first != queued.number) {
             return true;
+        }
+        if unacknowledged.contains(&queued.number) {
+            return false;
         }
         incomplete.insert(ino);
         for ino in queued.all_inos() {
@@ -97,7 +102,9 @@ pub(crate) fn reject(
             incomplete.extend(unknown_trees.iter().copied());
         }
         false
-    })
+    });
+    lost.retain(|queued| !unacknowledged.contains(&queued.number));
+    lost
 }
 
 /// Returns the directory of a rejected `mkdir` if its entries may go into `winner`, as they would
