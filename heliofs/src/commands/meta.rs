@@ -87,7 +87,7 @@ pub(crate) struct Options {
     lineage_interval: Option<Duration>,
     /// The bytes per second of small writes that all clients together may commit through the Raft
     /// log. They upload to the bucket beyond that. 0 disables it [default: 16M].
-    #[arg(long, env = "HELIOFS_INLINE_RATE", value_parser = units::parse_size, value_name = "SIZE")]
+    #[arg(long, env = "HELIOFS_INLINE_RATE", value_parser = units::parse_large_size, value_name = "SIZE")]
     inline_rate: Option<u64>,
     /// Do not raise the feature version of volumes automatically. Nodes can then roll back to the
     /// previous release, and mirrors that run it can be added.
@@ -398,6 +398,19 @@ mod tests {
         assert_eq!(config.sessions.timeout, Duration::from_secs(7));
         assert_eq!(config.sessions.lease, Duration::from_millis(500));
         assert_eq!(config.cache.block_cache_bytes, 64 << 20);
+    }
+
+    #[test]
+    fn an_inline_rate_needs_a_unit() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("meta.toml");
+        for (rate, is_valid) in [("64", false), ("64M", true), ("64B", true), ("0", true)] {
+            std::fs::write(&file, format!("inline_rate = {rate:?}\n")).unwrap();
+            assert_eq!(FileSettings::read(&file).is_ok(), is_valid, "{rate}");
+            let command = <Options as clap::Args>::augment_args(clap::Command::new("meta"));
+            let parsed = command.try_get_matches_from(["meta", "--inline-rate", rate]);
+            assert_eq!(parsed.is_ok(), is_valid, "{rate}");
+        }
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub(super) struct FileSettings {
     scrub_interval: Option<Time>,
     lineage_interval: Option<Time>,
     mirror_verify_interval: Option<Time>,
-    #[serde(deserialize_with = "bytes")]
+    #[serde(deserialize_with = "large_size")]
     pub(super) inline_rate: Option<u64>,
     pub(super) keep_core_level: bool,
     raft: Raft,
@@ -100,6 +100,14 @@ impl<'de> Deserialize<'de> for Size {
 /// A size that may be missing, for structs that hold plain numbers.
 pub(super) fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     Size::deserialize(deserializer).map(|size| Some(size.0))
+}
+
+/// Like [`bytes()`], but any size other than 0 needs a unit.
+fn large_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    units::parse_large_size(&text)
+        .map(Some)
+        .map_err(serde::de::Error::custom)
 }
 
 fn set<T>(target: &mut T, value: Option<T>) {
