@@ -131,6 +131,7 @@ impl Kernel {
             && attr.nlink == 1
         {
             self.outbox.hold_to_defer(&[attr.parent]).await;
+            self.outbox.renew_if_left_out(attr.parent, ino);
         }
         self.open_by(ino, how, caller, again).await
     }

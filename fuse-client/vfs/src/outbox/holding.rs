@@ -101,6 +101,14 @@ impl Outbox {
         }
     }
 
+    /// Before the data or the attributes of a file with its only name in `parent` are changed.
+    pub(crate) fn renew_if_left_out(&self, parent: u64, ino: u64) {
+        let ahead = &self.cx.coherence.ahead;
+        if ahead.lock().renew_if_left_out(parent, ino, Instant::now()) {
+            ahead.wake();
+        }
+    }
+
     /// Before the attributes of an inode are changed.
     pub(crate) async fn hold_to_set_attr(self: &Arc<Self>, ino: u64) {
         let known = self.cx.coherence.ahead.lock().known(ino);
@@ -108,7 +116,10 @@ impl Outbox {
             Some(attr) if attr.kind() == v1::FileKind::Directory => {
                 self.hold_to_defer(&[ino]).await
             }
-            Some(attr) if attr.nlink == 1 => self.hold_to_defer(&[attr.parent]).await,
+            Some(attr) if attr.nlink == 1 => {
+                self.hold_to_defer(&[attr.parent]).await;
+                self.renew_if_left_out(attr.parent, ino);
+            }
             _ => {}
         }
     }

@@ -1,6 +1,7 @@
 //! Directories that were there before: when it pays to ask for their leases, and what is known of them then.
 
 mod burst;
+mod left_out;
 mod listing;
 mod tree;
 

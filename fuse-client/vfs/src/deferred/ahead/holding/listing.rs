@@ -7,6 +7,7 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::super::{Entries, Entry, State};
+use super::left_out::LeftOut;
 
 /// In a larger directory, one more round trip to list it does not matter.
 const KEPT_MAX: usize = 256;
@@ -18,6 +19,7 @@ pub(crate) struct Listing {
     covered: HashSet<u64>,
     /// Those of them that have data, and have not been opened since.
     unopened: HashSet<u64>,
+    pub(super) left_out: LeftOut,
     /// Only those that no other mount had the delegation of.
     pub(super) subdirectories: Vec<u64>,
     /// The entries of a small directory with their cookies, as of `at`.
@@ -27,7 +29,10 @@ pub(crate) struct Listing {
 
 impl Listing {
     pub(super) fn of(pages: &[(v1::DirPage, Position)]) -> Self {
-        let mut listing = Self::default();
+        let mut listing = Self {
+            left_out: LeftOut::of(pages),
+            ..Self::default()
+        };
         for (page, _) in pages {
             for entry in page.entries.iter().filter(|it| it.held) {
                 if entry.kind() == FileKind::Directory {
@@ -150,6 +155,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     use heliofs_proto::ids::SessionId;
 
     use super::*;
@@ -208,6 +215,24 @@ mod tests {
         assert_eq!(deferred, [true, false, false]);
         assert_eq!(state.take(1)[0].change.known_seq, Some(5));
         assert!(!state.is_made_here(11));
+    }
+
+    #[test]
+    fn a_directory_is_renewed_once_a_burst_has_waited_long_for_a_file_that_was_left_out() {
+        let changes_before_renewal = |ino: u64, pause_ms: u64| {
+            let (mut state, start) = (granted(true), Instant::now());
+            (0..1000_u64).find(|change| {
+                let now = start + Duration::from_millis(change * pause_ms);
+                state.wishes.change_begins(now);
+                let renews = state.renew_if_left_out(10, ino, now);
+                assert_eq!(state.returning().iter().any(|it| it.ino == 10), renews);
+                renews
+            })
+        };
+        assert_eq!(changes_before_renewal(13, 10), Some(500));
+        assert_eq!(changes_before_renewal(13, 200), Some(31));
+        assert_eq!(changes_before_renewal(13, 1000), None, "it is no burst");
+        assert_eq!(changes_before_renewal(11, 10), None, "it is covered");
     }
 
     #[test]
