@@ -465,6 +465,7 @@ impl Follower {
         let mut waiting: VecDeque<v1::ChangelogFrame> = VecDeque::new();
         loop {
             let slot = news.borrow_and_update().clone();
+            let needs_space = self.target.replay_needs_space(volume);
             let paused = match slot {
                 SlotNews::Kept {
                     paused,
@@ -474,6 +475,7 @@ impl Follower {
                     if let Some(fence) = fence {
                         self.refresh_fence(volume, *fence).await?;
                     }
+                    let paused = paused || needs_space;
                     if let Some(heard) = heard {
                         self.lag.told(heard.head, heard.clock, heard.at, paused);
                     }
@@ -547,7 +549,7 @@ impl Follower {
                         self.says.stream_plain_bytes = before.plain + traffic.plain;
                     }
                 }
-                _ = ticks.tick() => self.look(volume, load, paused)?,
+                _ = ticks.tick() => self.look(volume, load, paused, needs_space)?,
                 changed = news.changed() => if changed.is_err() {
                     return Err(Failed::retry("progress reporting stopped"));
                 },
@@ -608,7 +610,13 @@ impl Follower {
     }
 
     /// Now and then: is all as it should be?
-    fn look(&mut self, volume: VolumeId, load: u64, paused: bool) -> Result<(), Failed> {
+    fn look(
+        &mut self,
+        volume: VolumeId,
+        load: u64,
+        paused: bool,
+        needs_space: bool,
+    ) -> Result<(), Failed> {
         let mirror = self.found().and_then(|found| found.mirror);
         if mirror.is_none_or(|m| m.load != load || m.state() != MirrorState::Following) {
             return Err(Failed::retry("the volume is being reloaded"));
@@ -639,6 +647,11 @@ impl Follower {
         }
         self.log_silence(!paused && silence.is_some_and(|silence| silence > CUT_OFF));
         match (paused, silence) {
+            _ if needs_space => self.say(
+                "waiting",
+                "the metadata disks are nearly full; free some space, or run `heliofs mirror \
+                 worker` to release the small writes that they keep",
+            ),
             (true, _) => self.say("paused", "by an operator at the source"),
             (false, Some(silence)) if silence > CUT_OFF => {
                 let why = format!("no contact with the source for {} s", silence.as_secs());

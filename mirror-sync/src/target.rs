@@ -107,6 +107,11 @@ pub trait Target: Send + Sync + 'static {
     /// before each proposal, and some times a second.
     fn replay_limit(&self, volume: VolumeId) -> Option<Position>;
 
+    /// Whether replay must wait until the metadata disks have more free space.
+    fn replay_needs_space(&self, _volume: VolumeId) -> bool {
+        false
+    }
+
     /// Logs, commits and applies. The order of calls is the order in the log.
     async fn propose(&self, item: v1::log_item::Item) -> Result<Answered, TargetError>;
 

@@ -7,16 +7,23 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use crate::mount::appends::places;
-use crate::support::mirror::{Regions, VOLUME, assert_mirror_equal, catch_up, mirror_of, tree};
-use crate::support::{Cluster, Mount, noise, scratch};
+use crate::support::mirror::{
+    Regions, VOLUME, assert_mirror_equal, catch_up, mirror_of, tree, wait_for_status,
+};
+use crate::support::{Cluster, Disk, Mount, noise, scratch};
 
 const RECORD: usize = 700;
 
 /// The mirror has a replica bucket, but nobody copies into it.
 fn regions(mirror_nodes: usize, format: &[&str]) -> Regions {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    let mirror = mirror_of(&source, &source.url(), mirror_nodes, &[]);
+    regions_of(source, mirror, format)
+}
+
+fn regions_of(source: Cluster, mirror: Cluster, format: &[&str]) -> Regions {
     let regions = Regions {
-        mirror: mirror_of(&source, &source.url(), mirror_nodes, &[]),
+        mirror,
         source,
         buckets: scratch(),
     };
@@ -233,4 +240,38 @@ fn kept_data_is_restored_from_a_segment_that_also_has_uploaded_data() {
     let reader = mount(&regions.mirror, &[]);
     assert!(fs::read(reader.join("kept")).unwrap() == data[..9000]);
     reader.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn replay_waits_on_a_nearly_full_disk_until_the_kept_data_is_copied() {
+    let disk = Disk::new(320);
+    let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    let (url, token) = (source.url(), source.token_file.to_str().unwrap());
+    let flags = ["--mirror-of", &url, "--mirror-token-file", token];
+    let place = |_: u64, _: &Path| Some(disk.path().join("node"));
+    let mirror = Cluster::with_dirs(1, place, &flags);
+    let regions = regions_of(source, mirror, &[]);
+    let writer = mount(&regions.source, &[]);
+    append_synced(&writer.join("log"), &noise(20 * RECORD, 4));
+    compact(&regions.source, &[]);
+    writer.unmount();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+
+    let found = nix::sys::statvfs::statvfs(disk.path()).unwrap();
+    let free = i64::try_from(found.blocks_available() * found.fragment_size()).unwrap();
+    let filler = File::create(disk.path().join("filler")).unwrap();
+    nix::fcntl::posix_fallocate(&filler, 0, free - (20 << 20)).unwrap();
+    drop(filler);
+    wait_for_status(&regions.mirror, VOLUME, "replay to wait", |status| {
+        status["doing"] == "waiting"
+    });
+    let writer = mount(&regions.source, &[]);
+    fs::create_dir(writer.join("later")).unwrap();
+    writer.unmount();
+    assert!(kept_bytes(&regions) > 0);
+
+    regions.worker(&[]).success();
+    assert_eq!(kept_bytes(&regions), 0);
+    catch_up(&regions.source, &regions.mirror, VOLUME);
 }

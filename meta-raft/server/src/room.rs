@@ -5,7 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, command::Op};
+
+use crate::NodeContext;
 
 /// Kept free of a disk: write buffers that are still in memory, a compaction, and the log of what makes room.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -50,6 +53,21 @@ impl Room {
         let short = is_short(free, size, was);
         self.shared.short.store(short, Ordering::Release);
         (short != was).then_some(free)
+    }
+}
+
+impl NodeContext {
+    /// Whether a mirror must not replay, because it keeps inline data on nearly full disks.
+    pub fn replay_needs_space(&self, volume: VolumeId) -> bool {
+        if !self.raft.room.is_shut() {
+            return false;
+        }
+        // Copying releases the data, but it starts only once the mirror has caught up.
+        let kept_from = self.state.mirror(volume).and_then(|it| it.kept_from);
+        let position = self.state.position(volume);
+        let catches_up = kept_from.is_some_and(|from| position < Some(from.into()));
+        let copies = self.state.copy_state(volume);
+        !catches_up && copies.is_some_and(|it| it.kept_inline_bytes > 0)
     }
 }
 

@@ -368,6 +368,13 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
     let seconds = begun.elapsed().as_secs_f64();
     let pending = status.copies.clone().unwrap_or_default();
     let source_only = pending.pending_segments + pending.quarantined_segments;
+    if forced && pending.first_walk {
+        warnings.push(
+            "the mirror was still counting the objects that its bucket lacks, so more files may \
+             be incomplete than are reported; `heliofs fsck` lists them"
+                .to_owned(),
+        );
+    }
     Ok(Promoted::Begun(Box::new(Begun {
         volume: target.volume.clone(),
         promoted: true,

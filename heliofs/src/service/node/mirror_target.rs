@@ -126,6 +126,10 @@ impl Target for NodeTarget {
         self.0.mirrors.holds().limit(volume)
     }
 
+    fn replay_needs_space(&self, volume: VolumeId) -> bool {
+        self.0.replay_needs_space(volume)
+    }
+
     async fn propose(&self, item: v1::log_item::Item) -> Result<Answered, TargetError> {
         let answer = self.0.proposer.propose(item).await;
         let answer = answer.map_err(|error| match error {

@@ -64,6 +64,13 @@ impl Places {
         }
     }
 
+    /// Where the records are once the copy of `volume` that is being loaded is in use.
+    pub(super) fn swapped(&self, volume: VolumeId) -> Self {
+        Self {
+            upper: Arc::new(&*self.upper ^ &BTreeSet::from([volume])),
+        }
+    }
+
     /// Where the records from `from` to `to` lie: keys of one volume, or the one that ends its range.
     pub(super) fn range<'k>(
         &self,

@@ -28,7 +28,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    fn of(extent: &ExtentRecord) -> Option<Self> {
+    pub(super) fn of(extent: &ExtentRecord) -> Option<Self> {
         let ExtentData::Segment {
             segment,
             frame,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use heliofs_proto::ids::VolumeId;
 use meta_core::{Corruption, View};
 use rocksdb::{ColumnFamily, DB, DBAccess, Direction, SnapshotWithThreadMode};
 
@@ -41,6 +42,13 @@ impl<'a> SnapshotView<'a> {
             replicated: generation.replicated(),
             places: places.clone(),
         })
+    }
+
+    /// Shows the copy of `volume` that is being loaded, which has no head record yet.
+    pub(super) fn incoming(generation: &'a Generation, volume: VolumeId) -> Self {
+        let mut view = Self::new(generation);
+        view.places = view.places.swapped(volume);
+        view
     }
 }
 

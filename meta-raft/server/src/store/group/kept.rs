@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
 use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
-use heliofs_proto::v1::{self, FsError, command::Op};
+use heliofs_proto::v1::{self, FsError, MirrorState, command::Op};
 use meta_core::records::{ExtentData, ExtentRecord, Record, SegmentRecord};
-use meta_core::{Applied, Change, Corruption, keys, query};
+use meta_core::{Applied, Change, Corruption, View, keys, query};
 
 use super::{ApplyError, Group};
 use crate::store::kept::{self, Records, Span};
 use crate::store::local::{self, KeyRange};
-
-/// The most that is kept for a volume, so that a mirror for which nobody copies does not fill its
-/// disks. All nodes must agree on it, so changing it needs a new feature version.
-const KEPT_BYTES_MAX: u64 = 1 << 30;
+use crate::store::view::SnapshotView;
 
 /// The records that the group has stored, or removed (`None`), and that are not written yet.
 pub(super) type Unwritten = BTreeMap<Vec<u8>, Option<Bytes>>;
@@ -51,12 +48,9 @@ impl Group<'_, '_> {
         op: &v1::Relocate,
         changes: &[Change],
     ) -> Result<(), ApplyError> {
-        // Below this version, the cluster may have nodes that keep nothing.
-        let settings = query::settings(&self.overlay, volume)?;
-        if settings.is_none_or(|it| it.core_level < CORE_LEVEL_SMALL_DATA) {
+        if !self.may_keep(volume)? {
             return Ok(());
         }
-        let mut dropped = 0;
         for each in &op.inline {
             let to = Span {
                 segment: SegmentId(each.to_segment),
@@ -64,12 +58,9 @@ impl Group<'_, '_> {
                 offset: each.to_frame_offset.into(),
                 length: each.length,
             };
-            dropped += self.keep(
-                volume,
-                to,
-                displaced(volume, each, changes)?,
-                KEPT_BYTES_MAX,
-            )?;
+            if self.may_lack(volume, to.segment)? {
+                self.keep(volume, to, displaced(volume, each, changes)?)?;
+            }
         }
         for each in &op.moves {
             let span = |segment, frame, offset: u32| Span {
@@ -82,34 +73,40 @@ impl Group<'_, '_> {
             let to = span(each.to_segment, each.to_frame, each.to_frame_offset);
             let parts = from.parts(&self.kept_in(volume, from.keys(volume))?)?;
             // Compacted data is kept twice until its old segment is freed.
-            dropped += self.keep(volume, to, parts, 2 * KEPT_BYTES_MAX)?;
-        }
-        if dropped > 0 {
-            tracing::warn!(
-                volume = self.name(volume),
-                bytes = dropped,
-                "the mirror cannot keep more inline data, so these bytes depend on the source \
-                 bucket until they are copied; run `heliofs mirror worker`"
-            );
+            if !parts.is_empty() && self.may_lack(volume, to.segment)? {
+                self.keep(volume, to, parts)?;
+            }
         }
         Ok(())
     }
 
-    /// Stores parts of a span if the replica bucket lacks it. Returns the bytes that did not fit.
+    /// Below this feature version, the cluster may have nodes that keep nothing.
+    fn may_keep(&self, volume: VolumeId) -> Result<bool, ApplyError> {
+        let settings = query::settings(&self.overlay, volume)?;
+        Ok(settings.is_some_and(|it| it.core_level >= CORE_LEVEL_SMALL_DATA))
+    }
+
+    /// Whether a segment is in use, and not known to be in the replica bucket.
+    fn may_lack(&self, volume: VolumeId, segment: SegmentId) -> Result<bool, ApplyError> {
+        if let Some(missing) = self.missing(volume, segment)? {
+            return Ok(missing.freed.is_none());
+        }
+        // After a load, a segment is listed as missing only once the scan has reached it.
+        let copies = self.memory.volumes.get(&volume).map(|known| &known.copies);
+        let is_unscanned = copies.is_some_and(|it| it.first_walk && it.walked < segment.0);
+        Ok(is_unscanned && self.segment(volume, segment)?.is_some())
+    }
+
+    /// Stores parts of a span. There is no limit, because replay waits for free disk space.
     fn keep(
         &mut self,
         volume: VolumeId,
         span: Span,
         parts: Vec<(u64, ExtentRecord)>,
-        limit: u64,
-    ) -> Result<u64, ApplyError> {
-        let missing = self.missing(volume, span.segment)?;
-        if parts.is_empty() || missing.is_none_or(|it| it.freed.is_some()) {
-            return Ok(0);
-        }
+    ) -> Result<(), ApplyError> {
         // The moves of a file and of its clone may name the same span.
         let present = self.kept_in(volume, span.keys(volume))?;
-        let (mut total, mut dropped) = (self.kept_bytes(volume), 0);
+        let mut total = self.kept_bytes(volume);
         for (skip, part) in parts {
             let offset = span.offset + skip;
             let key = local::kept(volume, span.segment, span.frame, offset, part.length);
@@ -117,16 +114,12 @@ impl Group<'_, '_> {
                 continue;
             }
             let value = part.encode();
-            if total + size(&key, &value) > limit {
-                dropped += part.length;
-                continue;
-            }
             total += size(&key, &value);
             self.put_local(&key, &value);
             self.kept.insert(key, Some(value));
         }
         self.set_kept_bytes(volume, total);
-        Ok(dropped)
+        Ok(())
     }
 
     /// Removes what is kept for a segment.
@@ -145,18 +138,51 @@ impl Group<'_, '_> {
         Ok(())
     }
 
-    /// Removes what is kept for segments that the copy which is being loaded does not have.
-    pub(super) fn release_kept_before_swap(&mut self, volume: VolumeId) -> Result<(), ApplyError> {
+    /// Fits the kept data to the copy that is about to replace the records. `continues` says that
+    /// the copy has the same history and a replica bucket.
+    pub(super) fn keep_across_load(
+        &mut self,
+        before: &v1::Volume,
+        continues: bool,
+    ) -> Result<(), ApplyError> {
+        let volume = VolumeId(before.id);
+        let mirror = before.mirror.clone().unwrap_or_default();
+        let is_following = mirror.state() == MirrorState::Following;
+        // In another history, the ID of a segment may stand for other bytes. A mirror that has
+        // stopped by itself may have kept wrong bytes, and only the segment could show that.
+        let is_trusted = is_following || mirror.followed || mirror.was_handed_over();
+        if !continues || !is_trusted {
+            let bytes = self.kept_bytes(volume);
+            if bytes > 0 {
+                tracing::warn!(
+                    volume = self.name(volume),
+                    bytes,
+                    "discarding kept inline data that may differ from the source's; it depends \
+                     on the source bucket until it is copied"
+                );
+            }
+            self.delete_local_range(local::all_kept(volume));
+            self.set_kept_bytes(volume, 0);
+            return Ok(());
+        }
         let generation = self.generation;
+        let copy = SnapshotView::incoming(generation, volume);
         let identity = |record: SegmentRecord| (record.length, record.checksum);
         for segment in kept::segments(generation, volume)? {
             let key = keys::segment(volume, segment);
-            let beside = generation.halves.places().beside(&key).to_vec();
-            let loaded = generation.db.get_cf(generation.replicated(), beside);
-            let loaded = loaded.map_err(ApplyError::Write)?.map(Bytes::from);
+            let loaded = copy.get(&key)?;
             let loaded = loaded.map(|value| SegmentRecord::decode(&key, &value));
             if loaded.transpose()?.map(identity) != self.segment(volume, segment)?.map(identity) {
                 self.release_kept(volume, segment)?;
+            }
+        }
+        // An operator reloads to replace damaged records, so no bytes are taken from them then.
+        if is_following && self.may_keep(volume)? {
+            let moved = query::moved_inline(&self.overlay, &copy, volume)?;
+            for (inline, place) in moved {
+                if let Some(span) = Span::of(&place) {
+                    self.keep(volume, span, vec![(0, inline)])?;
+                }
             }
         }
         Ok(())

@@ -434,13 +434,14 @@ impl<'e> Group<'_, 'e> {
             return Err(Refused(LocalReply::VolumeExists(other)));
         }
         let forked = self.take_fork(volume)?;
-        self.release_kept_before_swap(volume)?;
-        let mut before = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
+        let known = self.memory.known(volume)?;
+        let (served, at) = (known.record.clone(), known.digest.position);
         // What was shown before is a part of what is shown now.
-        let at = before.digest.position;
         let goes_on =
             !forked && at <= head.position && query::other_epoch(&head.epochs, at).is_none();
-        let record = follows(&before.record, &begin, end.load, goes_on);
+        let record = follows(&served, &begin, end.load, goes_on);
+        self.keep_across_load(&served, goes_on && record.second.is_some())?;
+        let before = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
         let mut slots = before.slots;
         for slot in slots.values_mut() {
             // Its own mirrors have another history, or other places of it.
@@ -452,11 +453,6 @@ impl<'e> Group<'_, 'e> {
         self.delete_local_range(local::all_dirty(volume));
         self.delete_local_range(local::all_pending(volume));
         self.delete_local_range(local::all_missing(volume));
-        // In another history, the ID of a segment may stand for other bytes.
-        if !goes_on || record.second.is_none() {
-            self.delete_local_range(local::all_kept(volume));
-            before.copies.kept_inline_bytes = 0;
-        }
         self.delete_local_range(local::all_deletions(volume));
         self.delete_local_range(local::all_deletions_of(volume));
         self.delete_local_range(local::incoming_sums(volume));

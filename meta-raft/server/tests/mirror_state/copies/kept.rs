@@ -10,6 +10,13 @@ const DATA: &[u8] = b"0123456789";
 
 /// The source has moved `DATA` to the returned segment, and the mirror has yet to replay that.
 fn moved(core_level: u32) -> (World, u64) {
+    let mut world = written(core_level);
+    let segment = move_data(&mut world);
+    (world, segment)
+}
+
+/// Both regions have `DATA` inline.
+fn written(core_level: u32) -> World {
     let mut world = World::new(1);
     world.give_bucket(false);
     while world.walk() {}
@@ -18,11 +25,17 @@ fn moved(core_level: u32) -> (World, u64) {
         ..Default::default()
     });
     world.command(Op::SettingsUpdate(v1::SettingsUpdate { settings }));
-    let (ino, length) = (world.files[0], DATA.len() as u64);
+    write(&mut world, OFFSET, DATA);
+    world.catch_up();
+    world
+}
+
+fn write(world: &mut World, offset: u64, data: &'static [u8]) {
+    let (ino, length) = (world.files[0], data.len() as u64);
     let extent = v1::Extent {
-        offset: OFFSET,
+        offset,
         length,
-        inline_bytes: DATA.into(),
+        inline_bytes: data.into(),
         ..Default::default()
     };
     world.command(Op::Commit(v1::Commit {
@@ -33,27 +46,38 @@ fn moved(core_level: u32) -> (World, u64) {
             ..Default::default()
         }],
     }));
-    let (id, head) = (world.segments.next().unwrap(), world.source.region.head());
+}
+
+fn move_data(world: &mut World) -> u64 {
+    let id = world.segments.next().unwrap();
+    move_range(world, id, 0..DATA.len() as u32);
+    id
+}
+
+/// Moves a range that counts from `OFFSET` in the file, and from the start in the frame.
+fn move_range(world: &mut World, id: u64, range: std::ops::Range<u32>) {
+    let (ino, length) = (world.files[0], range.len() as u64);
+    let head = world.source.region.head();
     let reply = world.command(Op::Relocate(v1::Relocate {
         segments: vec![v1::Segment {
             id,
             length: 2000,
-            data_bytes: length,
+            data_bytes: 100,
             ..Default::default()
         }],
         inline: vec![v1::InlineMove {
             ino,
-            offset: OFFSET,
+            offset: OFFSET + u64::from(range.start),
             length,
             epoch: head.epoch.0,
             seq: head.seq,
             to_segment: id,
+            to_frame_offset: range.start,
             ..Default::default()
         }],
         ..Default::default()
     }));
     assert_eq!(reply.value, length);
-    (world, id)
 }
 
 #[test]
@@ -144,4 +168,87 @@ fn a_reload_keeps_the_data_of_the_segments_that_still_exist() {
     world.truncate(0);
     load(&mut world.mirror, &world.source);
     assert_eq!(world.copies().kept_inline_bytes, 0);
+}
+
+fn stop(world: &mut World, reload: bool) {
+    world.local(local_command::Op::MirrorStop(v1::MirrorStop {
+        volume: VOLUME.0,
+        reason: "a test".to_owned(),
+        reload,
+    }));
+}
+
+#[test]
+fn a_reload_that_skips_a_move_keeps_its_data_until_the_copy() {
+    let (mut replayed, _) = moved(CORE_LEVEL_SMALL_DATA);
+    replayed.catch_up();
+    let kept = replayed.copies().kept_inline_bytes;
+    let (mut world, segment) = moved(CORE_LEVEL_SMALL_DATA);
+    // The two loads use different halves of the keys.
+    for _ in 0..2 {
+        load(&mut world.mirror, &world.source);
+        assert_eq!(world.copies().kept_inline_bytes, kept);
+    }
+    while world.walk() {}
+    world.report(v1::CopyReport {
+        stored: vec![segment],
+        ..Default::default()
+    });
+    assert_eq!(world.copies().kept_inline_bytes, 0);
+}
+
+#[test]
+fn each_part_of_a_skipped_move_is_paired_with_its_own_place() {
+    let mut world = written(CORE_LEVEL_SMALL_DATA);
+    write(&mut world, OFFSET + 3, b"abc");
+    world.catch_up();
+    let segment = SegmentId(move_data(&mut world));
+    let (mirror, source) = (&world.mirror.state, &world.source.region.state);
+    let pairs = mirror
+        .snapshot_view(|old| source.snapshot_view(|new| query::moved_inline(old, new, VOLUME)));
+    let pairs = pairs.unwrap().into_iter();
+    let found: Vec<_> = pairs.map(|(old, new)| (old.data, new.data)).collect();
+    let expected = [("012", 0), ("abc", 3), ("6789", 6)].map(|(text, frame_offset)| {
+        let place = ExtentData::Segment {
+            segment,
+            frame: 0,
+            frame_offset,
+        };
+        (ExtentData::Inline(text.into()), place)
+    });
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn a_reload_never_keeps_bytes_that_the_skipped_changes_have_overwritten() {
+    let mut world = written(CORE_LEVEL_SMALL_DATA);
+    write(&mut world, OFFSET, b"abcdefghij");
+    move_data(&mut world);
+    load(&mut world.mirror, &world.source);
+    assert_eq!(world.copies().kept_inline_bytes, 0);
+}
+
+#[test]
+fn a_requested_reload_discards_kept_data_only_if_the_mirror_had_diverged() {
+    for has_diverged in [false, true] {
+        let (mut world, _) = moved(CORE_LEVEL_SMALL_DATA);
+        world.catch_up();
+        if has_diverged {
+            stop(&mut world, false);
+        }
+        stop(&mut world, true);
+        load(&mut world.mirror, &world.source);
+        assert_eq!(world.copies().kept_inline_bytes == 0, has_diverged);
+    }
+}
+
+#[test]
+fn a_move_into_a_loaded_segment_is_kept_before_the_scan_reaches_it() {
+    let (mut world, segment) = moved(CORE_LEVEL_SMALL_DATA);
+    write(&mut world, OFFSET + 10, b"abc");
+    load(&mut world.mirror, &world.source);
+    let kept = world.copies().kept_inline_bytes;
+    move_range(&mut world, segment, 10..13);
+    world.catch_up();
+    assert!(world.copies().kept_inline_bytes > kept);
 }
