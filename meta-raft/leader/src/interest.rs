@@ -115,7 +115,12 @@ impl Effects {
                         .and_if(*content, What::CONTENT)
                         .and_if(*xattr, What::XATTR);
                 }
-                Touched::Entry { parent, name } => effects.entry(parent.0).names.push(name.clone()),
+                Touched::Entry { parent, name } => {
+                    // A clone would keep the whole frame or log entry in memory, with its inline
+                    // data, and the effects of thousands of commands are remembered.
+                    let name = Bytes::copy_from_slice(name);
+                    effects.entry(parent.0).names.push(name);
+                }
             }
         }
         effects
@@ -463,6 +468,17 @@ pub(crate) mod tests {
             parent: Ino(parent),
             name: Bytes::from(name),
         }
+    }
+
+    #[test]
+    fn a_remembered_name_does_not_keep_its_frame_in_memory() {
+        let frame = Bytes::from(vec![b'a'; 1 << 20]);
+        let effects = Effects::of(&[Touched::Entry {
+            parent: Ino(5),
+            name: frame.slice(..3),
+        }]);
+        assert!(frame.is_unique());
+        assert_eq!(effects.0[0].1.names, [Bytes::from("aaa")]);
     }
 
     #[test]
