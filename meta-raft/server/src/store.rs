@@ -30,6 +30,7 @@ pub mod identity;
 mod kept;
 pub mod local;
 pub mod log;
+mod log_sizes;
 mod mirrors;
 pub mod objects;
 mod pins;

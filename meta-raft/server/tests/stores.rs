@@ -134,6 +134,26 @@ async fn what_left_the_cache_is_read_from_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn purging_small_entries_does_not_discount_large_ones() {
+    let dir = TempDir::new().unwrap();
+    let log = open(dir.path()).unwrap();
+    let large = (100..104).map(|index| Entry {
+        log_id: log_id(index),
+        payload: EntryPayload::Normal(LogData::encoded(vec![0_u8; 1 << 20].into())),
+    });
+    let entries = (0..100).map(entry).chain(large).collect();
+    let (sender, flushed) = TypeConfig::oneshot();
+    log.append(entries, IOFlushed::signal(sender)).unwrap();
+    flushed.await.unwrap().unwrap();
+    log.purge(log_id(100)).await.unwrap();
+    assert_eq!(log.bytes() >> 20, 3);
+    log.truncate_after(Some(log_id(102))).await.unwrap();
+    assert_eq!(log.bytes() >> 20, 2);
+    drop(log);
+    assert_eq!(open(dir.path()).unwrap().bytes() >> 20, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_nodes_directory_is_refused() {
     let dir = TempDir::new().unwrap();
     drop(open(dir.path()).unwrap());

@@ -18,14 +18,9 @@ pub struct SlotDriver {
     log: LogStore,
 }
 
-/// Bytes of log from an entry on, about: entries count alike.
+/// The approximate size of the log from an entry on.
 pub fn bytes_from(log: &LogStore, index: u64) -> u64 {
-    let Some(last) = log.last() else { return 0 };
-    let first = log.purged().map_or(0, |purged| purged.index + 1);
-    let all = (last.index + 1).saturating_sub(first).max(1);
-    let kept = (last.index + 1).saturating_sub(index).min(all);
-    let bytes = u128::from(log.bytes()) * u128::from(kept) / u128::from(all);
-    u64::try_from(bytes).unwrap_or(u64::MAX)
+    log.bytes_from(index)
 }
 
 impl SlotDriver {

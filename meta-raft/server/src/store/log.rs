@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use rocksdb::{
 use tokio::sync::oneshot;
 
 use super::identity::{FORMAT, Identity, sync_directory};
+use super::log_sizes::LogSizes;
 use super::seal::Seal;
 use super::writer::{self, Job, put_entry};
 use super::{OpenError, io_error};
@@ -47,6 +47,8 @@ pub(super) struct Tail {
     entries: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
+    /// Covers the whole log, including the entries that are only on disk.
+    sizes: LogSizes,
     /// Entries up to here are on disk.
     persisted: Option<u64>,
     /// Index of the first entry ever: 0, except in logs that openraft's suite makes.
@@ -102,6 +104,7 @@ impl Tail {
         );
         self.last = Some(entry.log_id);
         self.bytes += entry_bytes(&entry);
+        self.sizes.push(entry.log_id.index, stored_bytes(&entry));
         self.entries.push_back(entry);
     }
 
@@ -114,6 +117,7 @@ impl Tail {
         }
         // A truncation beyond the end changes nothing.
         self.last = self.last.min(keep);
+        self.sizes.retain(0..keep.map_or(0, |keep| keep.index + 1));
     }
 
     /// Index of the first entry, if there is one.
@@ -150,7 +154,6 @@ struct Inner {
     /// Taken when the log is dropped, which ends the writer.
     jobs: Option<Sender<Job>>,
     identity: Identity,
-    appended_bytes: AtomicU64,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
 }
 
@@ -286,7 +289,7 @@ impl LogStore {
             .cf_handle(DEFAULT_COLUMN_FAMILY_NAME)
             .expect("it was opened above");
         seal.renew(&db, family, &[(vec![ENTRY], ENTRIES_END.to_vec())])?;
-        let (tail, bytes) = load(&db, seal, cache_bytes)?;
+        let tail = load(&db, seal, cache_bytes)?;
         let shared = Arc::new(Shared {
             db,
             tail: Mutex::new(tail),
@@ -303,7 +306,6 @@ impl LogStore {
                 shared,
                 jobs: Some(jobs),
                 identity,
-                appended_bytes: AtomicU64::new(bytes),
                 thread: Mutex::new(Some(thread)),
             }),
         })
@@ -340,7 +342,12 @@ impl LogStore {
 
     /// Bytes of all entries, about.
     pub fn bytes(&self) -> u64 {
-        self.inner.appended_bytes.load(Ordering::Relaxed)
+        self.bytes_from(0)
+    }
+
+    /// The approximate size of the entries from `index` on.
+    pub(crate) fn bytes_from(&self, index: u64) -> u64 {
+        self.tail().sizes.bytes_from(index)
     }
 
     fn job(&self, job: Job) -> std::io::Result<()> {
@@ -365,10 +372,6 @@ impl LogStore {
         entries: Vec<Entry>,
         flushed: IOFlushed<TypeConfig>,
     ) -> std::io::Result<()> {
-        let bytes: u64 = entries.iter().map(stored_bytes).sum();
-        self.inner
-            .appended_bytes
-            .fetch_add(bytes, Ordering::Relaxed);
         let start = {
             let mut tail = self.tail();
             let first = entries.first().map(|entry| entry.log_id.index);
@@ -422,15 +425,7 @@ impl LogStore {
     pub async fn purge(&self, upto: LogId) -> std::io::Result<()> {
         {
             let mut tail = self.tail();
-            let first = tail.first();
-            let end = tail.end();
-            // The entries that go are taken to be as large as the others.
-            let before = end.saturating_sub(first).max(1);
-            let after = end.saturating_sub(upto.index + 1);
-            let bytes = u128::from(self.bytes()) * u128::from(after) / u128::from(before);
-            self.inner
-                .appended_bytes
-                .store(u64::try_from(bytes).unwrap_or(u64::MAX), Ordering::Relaxed);
+            tail.sizes.retain(upto.index + 1..u64::MAX);
             while let Some(entry) = tail.entries.front()
                 && entry.log_id.index <= upto.index
             {
@@ -539,7 +534,7 @@ fn log_id(db: &DB, key: &[u8]) -> Result<Option<LogId>, OpenError> {
 }
 
 /// Reads and checks the whole log; keeps its end in memory.
-fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenError> {
+fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<Tail, OpenError> {
     let vote = match db.get(VOTE).map_err(damaged)? {
         None => None,
         Some(bytes) => {
@@ -562,6 +557,7 @@ fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenErr
         entries: VecDeque::new(),
         bytes: 0,
         bytes_max: cache_bytes,
+        sizes: LogSizes::default(),
         persisted: purged.map(|purged| purged.index),
         start,
         last: purged,
@@ -569,7 +565,6 @@ fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenErr
         vote,
         committed,
     };
-    let mut total = 0;
     let mut expected = tail.first();
     let first = entry_key(expected);
     let mode = IteratorMode::From(&first, Direction::Forward);
@@ -593,13 +588,12 @@ fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenErr
                 entry.log_id, tail.last
             )));
         }
-        total += stored_bytes(&entry);
         tail.push(entry);
         tail.persisted(index);
         tail.evict();
         expected = index + 1;
     }
-    Ok((tail, total))
+    Ok(tail)
 }
 
 fn read_disk(shared: &Shared, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<Entry>> {
