@@ -18,7 +18,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
-use meta_client::{ClientError, Session};
+use meta_client::{ClientError, OverdueReply, Session};
 use parking_lot::Mutex;
 use scopeguard::guard;
 
@@ -277,13 +277,15 @@ impl Outbox {
 
     /// Queues a commit of these files. `build` runs when its turn has come, because a file has its
     /// delegation and version only once it has been created. The reply has a verdict for each file,
-    /// unless the commit is rejected as a whole.
+    /// unless the commit is rejected as a whole. A timeout sets `overdue`.
     pub(crate) async fn commit(
         &self,
         inos: &[u64],
         build: impl FnOnce() -> v1::Commit,
+        overdue: &mut Option<OverdueReply>,
     ) -> Result<(v1::Reply, Position), ClientError> {
-        self.commit_as(inos, || Op::Commit(build())).await
+        self.send_commit(inos, || Op::Commit(build()), overdue)
+            .await
     }
 
     /// Like [`Self::commit`], for any command that commits these files.
@@ -292,12 +294,22 @@ impl Outbox {
         inos: &[u64],
         build: impl FnOnce() -> Op,
     ) -> Result<(v1::Reply, Position), ClientError> {
+        self.send_commit(inos, build, &mut None).await
+    }
+
+    async fn send_commit(
+        &self,
+        inos: &[u64],
+        build: impl FnOnce() -> Op,
+        overdue: &mut Option<OverdueReply>,
+    ) -> Result<(v1::Reply, Position), ClientError> {
         let turn = self.enqueue(Request::Commit(inos.to_vec()));
         turn.wait().await.map_err(unsettled)?;
         self.cx.coherence.ahead.lock().ask_about(inos);
         let generation = self.cx.generation();
         let (caller, op) = (Caller::default().into(), build());
-        let reply = self.cx.session().mutate_raw(caller, op).await?;
+        let session = self.cx.session();
+        let reply = session.mutate_tracked(caller, op, overdue).await?;
         let at = position_of(reply.position);
         for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {
             self.cx.saw_as(generation, attr, at, true);

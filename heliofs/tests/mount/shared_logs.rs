@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
+use nix::sys::signal::Signal;
+
 use crate::support::{Cluster, Mount, noise};
 
 /// Two mounts that flush only when a program asks.
@@ -51,6 +53,38 @@ fn buffered_appends_follow_a_truncation_or_an_append_on_another_host() {
         assert_content(&mounts, &name, &expected.concat());
     }
     cluster.run(&["fsck", &cluster.volume_url("vol")]).success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn appends_whose_commit_times_out_are_stored_once_and_overwrite_nothing() {
+    // The sessions must outlast the commits' deadline of 30 seconds.
+    let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "300s"]);
+    cluster.format_file("vol", &[]);
+    let mounts = [(); 2].map(|()| Mount::of(&cluster, "vol", &["--flush-age", "60s"]));
+    let [mut rejected, mut there] = open_log(&mounts, "rejected", b"old,");
+    let [mut accepted, _there] = open_log(&mounts, "accepted", b"old,");
+    rejected.write_all(b"mine,").unwrap();
+    accepted.write_all(b"mine,").unwrap();
+    there.write_all(b"theirs,").unwrap();
+    there.sync_all().unwrap();
+
+    let node = cluster.nodes[0].process.as_ref().unwrap();
+    node.freeze();
+    let have_failed = std::thread::scope(|scope| {
+        let syncs = [&rejected, &accepted].map(|log| scope.spawn(move || log.sync_all()));
+        syncs.map(|sync| sync.join().unwrap().is_err())
+    });
+    node.signal(Signal::SIGCONT);
+    assert_eq!(have_failed, [true, true]);
+
+    for log in [&mut rejected, &mut accepted] {
+        log.sync_all().unwrap();
+        log.write_all(b"last").unwrap();
+        log.sync_all().unwrap();
+    }
+    assert_content(&mounts, "rejected", b"old,theirs,mine,last");
+    assert_content(&mounts, "accepted", b"old,mine,last");
 }
 
 #[test]

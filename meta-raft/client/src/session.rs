@@ -2,6 +2,7 @@
 //!
 //! - this file: [`Session`], its options and events
 //! - `calls`: reads, opens and locks, typed; mutations; `holder`: calls that protect unflushed data
+//! - `overdue`: replies that arrive after their deadline
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
@@ -24,6 +25,7 @@ pub mod lease;
 pub mod locks;
 mod opens;
 pub(crate) mod outgoing;
+mod overdue;
 mod pulse;
 mod read_leases;
 mod recovery;
@@ -50,6 +52,8 @@ use crate::regions::{Region, RegionSet, Reign};
 pub use calls::position_of;
 use driver::{Driver, Shared};
 pub use holder::HolderNotice;
+#[doc(hidden)]
+pub use overdue::OverdueReply;
 #[doc(hidden)]
 pub use recovery::Recorder;
 #[doc(hidden)]

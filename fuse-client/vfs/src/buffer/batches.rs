@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use heliofs_proto::v1;
+use meta_client::OverdueReply;
 use tokio::sync::watch;
 
 use super::pieces::{Frame, Pieces, Sent, SentPiece};
@@ -53,6 +55,18 @@ pub(crate) struct QueuedCommit {
     pub(crate) closes: u64,
 }
 
+/// A commit of appends that has timed out. No other commit of the file may begin before it has its
+/// outcome.
+#[derive(Debug)]
+pub(crate) struct OverdueCommit {
+    pub(crate) reply: OverdueReply,
+    /// The file's position in the reply.
+    pub(crate) index: usize,
+    pub(crate) extents: Vec<v1::Extent>,
+    /// The same bytes in the buffer, by batch.
+    pub(crate) pieces: Vec<(u64, Vec<SentPiece>)>,
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Batches {
@@ -60,6 +74,7 @@ pub struct Batches {
     last: u64,
     /// It stays after a rejection, until the next flush.
     pub(crate) queued: Option<QueuedCommit>,
+    pub(crate) overdue: Option<Box<OverdueCommit>>,
 }
 
 impl Batches {
@@ -152,10 +167,13 @@ impl Batches {
     pub fn clear(&mut self) {
         self.sealed.clear();
         self.queued = None;
+        self.overdue = None;
     }
 
     /// The file was cut off at `size`. Uploads of which nothing is left are of no use: nothing will name them.
     pub fn cut_off(&mut self, size: u64) {
+        // Its pieces no longer match, and a truncation fixes the offsets of earlier appends.
+        self.overdue = None;
         self.sealed.retain(|_, batch| {
             batch.pieces.retain_mut(|piece| {
                 piece.length = piece.end().min(size).saturating_sub(piece.offset);

@@ -34,7 +34,7 @@ fn settle(response: v1::Response) -> Result<v1::Response, ClientError> {
 }
 
 /// A mutation's reply.
-fn mutated(response: v1::Response) -> Result<v1::Reply, ClientError> {
+pub(super) fn mutated(response: v1::Response) -> Result<v1::Reply, ClientError> {
     match settle(response)?.body {
         Some(Answer::Reply(reply)) if reply.error() == FsError::SessionGone => Err(
             ClientError::SessionGone("the state machine does not support the command".to_owned()),

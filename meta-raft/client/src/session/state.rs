@@ -71,6 +71,9 @@ struct Pending {
     wish: Wish,
     /// `None`: nobody waits (any more), but the answer matters.
     caller: Option<oneshot::Sender<Outcome>>,
+    /// Gets a mutation's outcome once `caller` has timed out. Dropping it unused says that the
+    /// mutation has had no effect.
+    overdue: Option<watch::Sender<Option<Outcome>>>,
     submitted: Instant,
     /// Blocking locks wait without bound.
     bounded: bool,
@@ -252,6 +255,7 @@ impl State {
             body,
             wish: Wish::Nothing,
             caller,
+            overdue: None,
             submitted: now,
             bounded,
             given_up: false,
@@ -272,6 +276,15 @@ impl State {
             false => self.push(Out::Request(id)),
         }
         Ok(id)
+    }
+
+    /// Subscribes to the outcome that a mutation has after its deadline.
+    pub(super) fn track(&mut self, id: u64) -> watch::Receiver<Option<Outcome>> {
+        let (overdue, outcome) = watch::channel(None);
+        if let Some(pending) = self.pending.get_mut(&id) {
+            pending.overdue = Some(overdue);
+        }
+        outcome
     }
 
     /// Whether a request must wait for one that was given up and may take effect all the same.
@@ -693,6 +706,9 @@ impl State {
         self.holds = Holds::default();
         self.locks = self.surely_locked();
         let gone = ClientError::SessionGone(reason.to_owned());
+        for overdue in self.pending.values().filter_map(|it| it.overdue.as_ref()) {
+            overdue.send_replace(Some(Err(gone.clone())));
+        }
         let completions = self
             .pending
             .drain()

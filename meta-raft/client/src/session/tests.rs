@@ -341,6 +341,37 @@ async fn a_mutation_past_its_deadline_is_unknown_and_holds_its_sequence_until_an
 }
 
 #[tokio::test]
+async fn an_overdue_mutation_that_was_sent_is_never_taken_for_one_without_effect() {
+    let mut fake = fake().await;
+    let quick = SessionOptions {
+        op_deadline: Duration::from_secs(1),
+        ..options()
+    };
+    let session = attach(&[&fake], quick).await;
+    let _line = fake.line().await;
+    let mut replies = Vec::new();
+    // The second commit is never sent, because it waits for the one before it.
+    for ino in [7, 7] {
+        let op = v1::command::Op::Commit(v1::Commit {
+            files: vec![v1::FileCommit {
+                ino,
+                ..Default::default()
+            }],
+            segments: Vec::new(),
+        });
+        let mut overdue = None;
+        let call = session.mutate_tracked(v1::Caller::default(), op, &mut overdue);
+        call.await.unwrap_err();
+        replies.push(overdue.unwrap());
+    }
+    let outcome = |index: usize| replies[index].clone().wait();
+    assert!(matches!(outcome(1).await, Ok(None)));
+    assert!(matches!(outcome(0).await, Err(ClientError::Unknown { .. })));
+    session.shared().end("expired");
+    assert!(matches!(outcome(0).await, Err(ClientError::SessionGone(_))));
+}
+
+#[tokio::test]
 async fn what_was_never_sent_had_no_effect() {
     let mut fake = fake().await;
     let quick = SessionOptions {

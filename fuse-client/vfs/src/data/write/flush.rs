@@ -4,6 +4,7 @@
 //! caller gets an error, and so does everybody who asks later, until a flush succeeds. Files that are flushed together share
 //! segments ([`super::pack`]) and commits.
 
+mod overdue;
 mod publishing;
 
 use std::collections::VecDeque;
@@ -381,6 +382,7 @@ impl Data {
     /// Commits sealed batches, waiting for their uploads. The caller holds `changing` of every file.
     async fn commit_sealed(&self, files: &mut [Flushed<'_>]) {
         self.wait_for_queued(files).await;
+        self.wait_for_overdue(files).await;
         let mut group = Group::default();
         // Files of `files` from here on have parts in `group`.
         let mut first = 0;
@@ -469,7 +471,11 @@ impl Data {
                 .collect(),
             segments: group.segments.clone(),
         };
-        let committed = self.outbox.commit(&inos, build).await;
+        let mut timed_out = None;
+        let committed = self.outbox.commit(&inos, build, &mut timed_out).await;
+        if let Some(reply) = &timed_out {
+            overdue::remember(&group.files, reply);
+        }
         if let Ok((reply, _)) = &committed {
             // Accepted data stays in doubt until it has left the buffer.
             for (at, part) in group.files.iter().enumerate() {

@@ -112,6 +112,8 @@ impl State {
         }
         if let Some(caller) = pending.caller {
             completions.push((caller, Ok(response)));
+        } else if let Some(overdue) = pending.overdue {
+            overdue.send_replace(Some(Ok(response)));
         }
         session_gone
     }

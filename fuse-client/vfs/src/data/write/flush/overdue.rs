@@ -1,0 +1,93 @@
+//! Learns the outcome of a commit of appends that has timed out, before the file's next commit.
+//!
+//! Repeating it blindly would be wrong either way. At the same offsets it could overwrite another
+//! client's appends, and at the new end it could store the data twice.
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::v1;
+use meta_client::{ClientError, OverdueReply};
+
+use super::{Applied, FilePart, Flushed};
+use crate::buffer::batches::OverdueCommit;
+use crate::data::Data;
+use crate::inode::Inode;
+use crate::meta_cache::position_of;
+
+/// The commit of `parts` has timed out.
+pub(super) fn remember(parts: &[FilePart<'_>], reply: &OverdueReply) {
+    for (index, part) in parts.iter().enumerate() {
+        let mut state = part.inode.lock();
+        let is_buffered = !state.pieces.is_empty() && state.pieces.tail.is_unanswered();
+        if is_buffered && part.attempts.condition().is_some() {
+            state.batches.overdue = Some(Box::new(OverdueCommit {
+                reply: reply.clone(),
+                index,
+                extents: part.extents.clone(),
+                pieces: part.pieces.clone(),
+            }));
+        }
+    }
+}
+
+impl Data {
+    /// Fails the files whose last commit still has no outcome. The caller holds `changing`.
+    pub(super) async fn wait_for_overdue(&self, files: &mut [Flushed<'_>]) {
+        let (mut places, mut replies) = (Vec::new(), Vec::new());
+        for (place, file) in files.iter().enumerate() {
+            let state = file.inode.lock();
+            if let Some(commit) = &state.batches.overdue {
+                places.push(place);
+                replies.push(commit.reply.clone().wait());
+            }
+        }
+        let replies = futures::future::join_all(replies).await;
+        for (place, reply) in places.into_iter().zip(replies) {
+            let inode = files[place].inode;
+            if let Err(error) = self.resolve_overdue(inode, reply) {
+                files[place].outcome = Err(self.refused(inode, None, &error));
+            }
+        }
+    }
+
+    fn resolve_overdue(
+        &self,
+        inode: &Inode,
+        reply: Result<Option<v1::Reply>, ClientError>,
+    ) -> Result<(), ClientError> {
+        if let Err(error @ ClientError::Unknown { .. }) = &reply {
+            return Err(error.clone());
+        }
+        let Some(commit) = inode.lock().batches.overdue.take() else {
+            // The buffer was dropped meanwhile.
+            return Ok(());
+        };
+        // If the session has ended, the next one commits the data only to an unchanged file.
+        let reply = reply?.unwrap_or_default();
+        let file = reply.files.get(commit.index);
+        let Some(file) = file.filter(|it| it.error() == FsError::None) else {
+            inode.lock().pieces.tail.answered();
+            return Ok(());
+        };
+        let attr = file.attr.ok_or_else(|| {
+            ClientError::Invalid("the reply to a commit lacks a file's attributes".to_owned())
+        })?;
+        if self.inline.has_small_data() {
+            self.mover.committed(inode.ino, &commit.extents);
+        }
+        // What is cached may be older or newer than the reply, so it is fetched again.
+        let (cache, at) = (&self.cx.coherence.cache, position_of(reply.position));
+        cache.attr_changed(inode.ino, at);
+        cache.pages_moved(inode.ino, u64::MAX, attr.data_seq);
+        let applied = Applied {
+            extents: &commit.extents,
+            batches: &commit.pieces,
+            attr: &attr,
+            at,
+            current: false,
+        };
+        let mut state = inode.lock();
+        state.forget();
+        self.leave_buffer(inode, &mut state, applied);
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! Tells a caller what became of a mutation after its deadline.
+
+use std::time::{Duration, Instant};
+
+use heliofs_proto::v1;
+use heliofs_proto::v1::request::Body;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+use super::Session;
+use super::calls::mutated;
+use super::driver::wake;
+use super::state::Outcome;
+use crate::error::ClientError;
+
+/// The reply to a mutation whose deadline has passed.
+#[derive(Clone, Debug)]
+pub struct OverdueReply {
+    outcome: watch::Receiver<Option<Outcome>>,
+    deadline: Duration,
+}
+
+impl OverdueReply {
+    /// Waits for one more deadline. `None` means that the mutation will never take effect.
+    ///
+    /// Errors: after `Unknown`, a later call may still get the reply. Others are final.
+    pub async fn wait(mut self) -> Result<Option<v1::Reply>, ClientError> {
+        if timeout(self.deadline, self.outcome.changed())
+            .await
+            .is_err()
+        {
+            return Err(ClientError::Unknown {
+                waited: self.deadline,
+                detail: "the leader does not respond".to_owned(),
+            });
+        }
+        let outcome: Option<Outcome> = self.outcome.borrow().clone();
+        match outcome.map(|it| it.and_then(mutated)) {
+            None | Some(Err(ClientError::Verdict(_))) => Ok(None),
+            Some(reply) => reply.map(Some),
+        }
+    }
+}
+
+impl Session {
+    /// Like [`Session::mutate_raw`], but sets `overdue` if the deadline passes.
+    #[doc(hidden)]
+    pub async fn mutate_tracked(
+        &self,
+        caller: v1::Caller,
+        op: v1::command::Op,
+        overdue: &mut Option<OverdueReply>,
+    ) -> Result<v1::Reply, ClientError> {
+        let body = Body::Command(v1::Command {
+            caller: Some(caller),
+            op: Some(op),
+            ..Default::default()
+        });
+        let (waiter, answer) = oneshot::channel();
+        let outcome = {
+            let mut state = self.shared().state.lock();
+            let id = state.submit(body, Some(waiter), Instant::now())?;
+            let outcome = state.track(id);
+            wake(state);
+            outcome
+        };
+        let response = self.shared().wait(answer).await;
+        if let Err(
+            ClientError::Unknown { .. } | ClientError::Unavailable { .. } | ClientError::Refused(_),
+        ) = &response
+        {
+            let deadline = self.shared().options.op_deadline;
+            *overdue = Some(OverdueReply { outcome, deadline });
+        }
+        mutated(response?)
+    }
+}
