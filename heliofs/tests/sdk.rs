@@ -1,7 +1,10 @@
 //! The client library against real clusters, without a mount and beside one.
 
 mod beside_mount;
+mod bulk;
+mod cancellation;
 mod dependencies;
+mod forks;
 mod lifetime;
 mod limits;
 mod paths;

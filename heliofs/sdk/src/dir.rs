@@ -11,10 +11,10 @@ use heliofs_vfs::fs::dir::Listed;
 
 use crate::driver::{Driver, Effect};
 use crate::error::Result;
-use crate::metadata::FileType;
+use crate::metadata::{FileType, Metadata};
 
 /// The entries that one call takes from the file system, which fetches pages of its own.
-const PAGE_ENTRIES: usize = 1024;
+pub(crate) const PAGE_ENTRIES: usize = 1024;
 
 /// A directory listing in progress, from [`Volume::read_dir`](crate::Volume::read_dir).
 ///
@@ -27,16 +27,18 @@ pub struct ReadDir {
     page: VecDeque<Listed>,
     /// The cookie of the last entry that was fetched.
     after: u64,
+    with_metadata: bool,
 }
 
 impl ReadDir {
-    pub(crate) fn new(driver: Arc<Driver>, path: PathBuf, ino: u64) -> Self {
+    pub(crate) fn new(driver: Arc<Driver>, path: PathBuf, ino: u64, with_metadata: bool) -> Self {
         Self {
             handle: driver.context.fs.open_dir(ino),
             driver,
             path,
             page: VecDeque::new(),
             after: 0,
+            with_metadata,
         }
     }
 
@@ -49,8 +51,11 @@ impl ReadDir {
         if self.page.is_empty() {
             let (fs, handle, after) =
                 (Arc::clone(&self.driver.context.fs), self.handle, self.after);
+            let with_metadata = self.with_metadata;
             let fetch = async move {
-                let page = fs.read_dir(handle, after, PAGE_ENTRIES, false).await;
+                let page = fs
+                    .read_dir(handle, after, PAGE_ENTRIES, with_metadata)
+                    .await;
                 page.map_err(|errno| Effect::Reads.error(errno))
             };
             let doing = format!("list {}", self.path.display());
@@ -61,13 +66,16 @@ impl ReadDir {
             path: self.path.join(OsStr::from_bytes(&listed.name)),
             ino: listed.ino,
             file_type: FileType::of(listed.kind),
+            metadata: listed.entry.map(|entry| Metadata(entry.attr)),
         }))
     }
 }
 
 impl Drop for ReadDir {
     fn drop(&mut self) {
-        if let Err(error) = self.driver.context.fs.release_dir(self.handle) {
+        if !self.driver.is_inherited()
+            && let Err(error) = self.driver.context.fs.release_dir(self.handle)
+        {
             tracing::warn!(%error, "cannot release a directory handle");
         }
     }
@@ -85,6 +93,7 @@ pub struct DirEntry {
     path: PathBuf,
     ino: u64,
     file_type: FileType,
+    metadata: Option<Metadata>,
 }
 
 impl DirEntry {
@@ -101,6 +110,13 @@ impl DirEntry {
     /// What the entry is. A symbolic link is not followed.
     pub fn file_type(&self) -> FileType {
         self.file_type
+    }
+
+    /// The entry's attributes, if it comes from
+    /// [`Volume::read_dir_with_metadata`](crate::Volume::read_dir_with_metadata). A symbolic link
+    /// is not followed.
+    pub fn metadata(&self) -> Option<Metadata> {
+        self.metadata
     }
 
     /// The inode number.

@@ -1,7 +1,8 @@
 //! Runs the operations of a volume as tasks, and shuts the client down after the last of them.
 //!
 //! The file system's futures must not be dropped halfway: they would leave handles open, or caches
-//! behind the cluster. Each operation therefore runs to its end even if its caller goes away.
+//! behind the cluster. Each operation therefore runs to its end even if its caller goes away, and
+//! [`Driver::spawn_ordered`] keeps later calls from overtaking it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::abandoned::{Abandoned, Waiting};
 use crate::config::Config;
 use crate::error::{Error, ErrorKind, Result};
 use crate::internal::Client;
@@ -72,6 +74,9 @@ impl Context {
 pub(crate) struct Driver {
     pub(crate) context: Context,
     shared: Arc<Shared>,
+    abandoned: Abandoned,
+    /// The ID of the process that opened the volume.
+    process: u32,
 }
 
 struct Shared {
@@ -102,6 +107,8 @@ impl Driver {
                 close_timeout: config.close_timeout,
                 closed: OnceCell::new(),
             }),
+            abandoned: Abandoned::default(),
+            process: std::process::id(),
         }
     }
 
@@ -110,7 +117,51 @@ impl Driver {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.shared.operations.is_closed()
+        self.is_inherited() || self.shared.operations.is_closed()
+    }
+
+    /// Whether this is a forked child. It lacks the client's threads, may have copied a lock while
+    /// that was held, and shares the parent's sockets, so it must not touch the client.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.process != std::process::id()
+    }
+
+    /// Fails in a forked child. Call it before you take a lock.
+    pub(crate) fn check_process(&self) -> Result {
+        if self.is_inherited() {
+            let error = Error::new("the volume was opened before this process was forked");
+            return Err(error
+                .with_kind(ErrorKind::Closed)
+                .hint("open the volume again, on a new multi-threaded runtime"));
+        }
+        Ok(())
+    }
+
+    /// Like [`Driver::spawn`], but `operation` first waits for the changes that have been abandoned
+    /// so far. If it is a change, dropping the result abandons it in turn.
+    pub(crate) fn spawn_ordered<T, F>(
+        &self,
+        doing: String,
+        effect: Effect,
+        operation: F,
+    ) -> Pending<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        if let Err(error) = self.check_process() {
+            return Pending::failed(error);
+        }
+        let (earlier, operation) = (self.abandoned.ended(), Box::pin(operation));
+        let watched = (effect == Effect::Changes).then(|| self.abandoned.watch());
+        let (waiting, running) = watched.unzip();
+        let mut pending = self.spawn(doing, async move {
+            let _running = running;
+            earlier.await;
+            operation.await
+        });
+        pending.waiting = waiting;
+        pending
     }
 
     /// Starts `operation` at once. If nobody awaits the result, a failure is logged.
@@ -120,6 +171,9 @@ impl Driver {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
+        if let Err(error) = self.check_process() {
+            return Pending::failed(error);
+        }
         let (sender, receiver) = oneshot::channel();
         // Counted before the check, so that a concurrent close either rejects it or waits for it.
         let counted = self.shared.operations.token();
@@ -137,11 +191,14 @@ impl Driver {
             }
             drop(counted);
         });
-        Pending(receiver)
+        Pending::new(receiver)
     }
 
     /// Starts the shutdown, unless it has begun.
     pub(crate) fn close(&self) -> Pending<()> {
+        if let Err(error) = self.check_process() {
+            return Pending::failed(error);
+        }
         let (sender, receiver) = oneshot::channel();
         let shared = Arc::clone(&self.shared);
         shared.operations.close();
@@ -150,13 +207,18 @@ impl Driver {
             // The shutdown has logged every loss, so nothing is hidden if nobody waits.
             sender.send(result.clone()).ok();
         });
-        Pending(receiver)
+        Pending::new(receiver)
     }
 }
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        self.close();
+        if self.is_inherited() {
+            // The client's destructors would act on the parent's connections.
+            std::mem::forget(Arc::clone(&self.shared));
+        } else {
+            self.close();
+        }
     }
 }
 
@@ -202,11 +264,28 @@ impl Shared {
 }
 
 /// The result of an operation that is under way.
-pub(crate) struct Pending<T>(oneshot::Receiver<Result<T>>);
+pub(crate) struct Pending<T> {
+    result: oneshot::Receiver<Result<T>>,
+    waiting: Option<Waiting>,
+}
 
 impl<T> Pending<T> {
+    fn new(result: oneshot::Receiver<Result<T>>) -> Self {
+        Self {
+            result,
+            waiting: None,
+        }
+    }
+
+    fn failed(error: Error) -> Self {
+        let (sender, receiver) = oneshot::channel();
+        sender.send(Err(error)).ok();
+        Self::new(receiver)
+    }
+
     pub(crate) async fn wait(self) -> Result<T> {
-        self.0.await.unwrap_or_else(|_| Err(aborted()))
+        let _waiting = self.waiting;
+        self.result.await.unwrap_or_else(|_| Err(aborted()))
     }
 }
 

@@ -46,7 +46,7 @@ pub enum ErrorKind {
     Corrupt,
     /// Buffered writes could not be flushed and were given up. Truncate the file and write it again.
     DataLost,
-    /// The volume was closed. Open it again.
+    /// The volume was closed, or this process inherited it through a fork. Open it again.
     Closed,
     /// The URL or the configuration is invalid. The command exits with status 2.
     Usage,

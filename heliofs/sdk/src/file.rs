@@ -1,5 +1,8 @@
 //! An open file, and the options that open it.
 
+pub(crate) mod replacement;
+pub(crate) mod whole;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use tokio::sync::RwLock;
 use crate::driver::{Context, Driver, Effect, Pending};
 use crate::error::{Error, ErrorKind, Result};
 use crate::metadata::Metadata;
-use crate::resolve::{Follow, bytes_of, resolve, retry_stale};
+use crate::resolve::{Follow, resolve};
 
 /// Writes are passed on in pieces of the size that the kernel uses, so that each fits the buffer.
 const WRITE_BYTES_MAX: usize = 1 << 20;
@@ -127,6 +130,14 @@ impl OpenOptions {
         }
     }
 
+    pub(crate) fn effect(self) -> Effect {
+        if self.write {
+            Effect::Changes
+        } else {
+            Effect::Reads
+        }
+    }
+
     pub(crate) fn is_writable(self) -> bool {
         self.write
     }
@@ -168,6 +179,8 @@ struct Open {
     /// Its number among the volume's unflushed files.
     id: u64,
     is_writable: bool,
+    /// Its writes matter only if it is committed, which flushes them.
+    is_replacement: bool,
     /// It has writes that are neither flushed nor left to the volume's shutdown.
     is_dirty: AtomicBool,
 }
@@ -180,14 +193,13 @@ impl File {
         is_writable: bool,
     ) -> Self {
         let id = driver.context.unflushed.new_id();
+        let open = Open::new(driver.context.clone(), path, handle, id, is_writable);
+        Self::of(driver, open)
+    }
+
+    fn of(driver: Arc<Driver>, open: Open) -> Self {
         Self {
-            open: Arc::new(Open::new(
-                driver.context.clone(),
-                path,
-                handle,
-                id,
-                is_writable,
-            )),
+            open: Arc::new(open),
             driver,
             order: Arc::default(),
             is_closed: false,
@@ -201,6 +213,7 @@ impl File {
     /// [`ErrorKind::Corrupt`] if the stored data fails verification; it is never returned.
     /// [`ErrorKind::Unavailable`] if the bucket or the cluster does not respond.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
+        self.driver.check_process()?;
         let turn = Arc::clone(&self.order).read_owned().await;
         let open = Arc::clone(&self.open);
         let read = async move {
@@ -208,6 +221,26 @@ impl File {
             open.read(offset, length).await
         };
         self.driver.spawn(self.doing("read"), read).wait().await
+    }
+
+    /// Fills `buffer` from `offset` on, and returns the number of bytes read, which is less than its
+    /// length only at the end of the file. A concurrent write may be seen in part.
+    ///
+    /// # Errors
+    ///
+    /// As for [`File::read_at`]. A part of `buffer` may have been filled.
+    pub async fn read_into(&self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
+        let mut done = 0;
+        for part in buffer.chunks_mut(READ_BYTES_MAX) {
+            let at = offset.saturating_add(done as u64);
+            let piece = self.read_at(at, part.len()).await?;
+            part[..piece.len()].copy_from_slice(&piece);
+            done += piece.len();
+            if piece.len() < part.len() {
+                break;
+            }
+        }
+        Ok(done)
     }
 
     /// Writes all of `data` at `offset`. A gap before it reads as zeros. The call waits only while
@@ -260,23 +293,30 @@ impl File {
     /// [`ErrorKind::QuotaExceeded`] or [`ErrorKind::StorageFull`] if they do not fit, and
     /// [`ErrorKind::UnknownOutcome`] if the bucket or the cluster did not respond in time.
     pub async fn sync(&self) -> Result<()> {
-        self.change("flush", |open| async move { open.sync().await })
-            .await
+        self.driver.check_process()?;
+        let turn = Arc::clone(&self.order).write_owned().await;
+        let open = Arc::clone(&self.open);
+        let sync = async move {
+            let _turn = turn;
+            open.sync().await
+        };
+        // A flush changes no content, so other files need not wait for an abandoned one.
+        self.driver.spawn(self.doing("flush"), sync).wait().await
     }
 
-    /// The file's attributes, also after it was renamed or removed.
+    /// The file's attributes, also after it was renamed or removed. Unlike those of
+    /// [`Volume::metadata`](crate::Volume::metadata), they are never older than the open.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::Unavailable`] if the cluster does not respond.
     pub async fn metadata(&self) -> Result<Metadata> {
+        self.driver.check_process()?;
         let turn = Arc::clone(&self.order).read_owned().await;
         let open = Arc::clone(&self.open);
         let ask = async move {
             let _turn = turn;
-            let entry = async { open.cx.fs.get_attr(open.file()?.inode.ino).await };
-            let entry = entry.await.map_err(|errno| Effect::Reads.error(errno))?;
-            Ok(Metadata(entry.attr))
+            open.metadata().await
         };
         self.driver.spawn(self.doing("stat"), ask).wait().await
     }
@@ -315,13 +355,17 @@ impl File {
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
+        self.driver.check_process()?;
         let turn = Arc::clone(&self.order).write_owned().await;
         let change = change(Arc::clone(&self.open));
         let change = async move {
             let _turn = turn;
             change.await
         };
-        self.driver.spawn(self.doing(verb), change).wait().await
+        let pending = self
+            .driver
+            .spawn_ordered(self.doing(verb), Effect::Changes, change);
+        pending.wait().await
     }
 
     fn doing(&self, verb: &str) -> String {
@@ -346,16 +390,6 @@ impl fmt::Debug for File {
     }
 }
 
-/// Creates or truncates a file, writes it, and closes it.
-pub(crate) async fn write_whole(cx: Context, path: PathBuf, id: u64, data: Bytes) -> Result<()> {
-    let bytes = bytes_of(&path);
-    let handle = retry_stale(|| OpenOptions::replacing().open(&cx, &bytes)).await;
-    let handle = handle.map_err(|errno| Effect::Changes.error(errno))??;
-    let open = Open::new(cx, path, handle, id, true);
-    let written = open.write(Some(0), data).await;
-    written.and(open.close().await)
-}
-
 impl Open {
     fn new(cx: Context, path: PathBuf, handle: Handle, id: u64, is_writable: bool) -> Self {
         Self {
@@ -364,12 +398,13 @@ impl Open {
             handle,
             id,
             is_writable,
+            is_replacement: false,
             is_dirty: AtomicBool::new(false),
         }
     }
 
     async fn close(&self) -> Result<()> {
-        let synced = match self.is_writable {
+        let synced = match self.is_writable && !self.is_replacement {
             true => self.sync().await,
             false => Ok(()),
         };
@@ -405,27 +440,39 @@ impl Open {
         file.map_err(|errno| self.error(Effect::Changes, errno))
     }
 
+    async fn metadata(&self) -> Result<Metadata> {
+        let entry = async { self.cx.fs.get_attr(self.file()?.inode.ino).await };
+        let entry = entry.await.map_err(|errno| Effect::Reads.error(errno))?;
+        Ok(Metadata(entry.attr))
+    }
+
     async fn read(&self, offset: u64, length: usize) -> Result<Bytes> {
         let file = self
             .file()
             .map_err(|errno| self.error(Effect::Reads, errno))?;
-        let (mut pieces, mut done) = (Vec::new(), 0);
-        while done < length {
+        let mut data = Vec::<u8>::new();
+        while data.len() < length {
+            let done = data.len();
             let wanted = (length - done).min(READ_BYTES_MAX);
             let at = offset.saturating_add(done as u64);
             let piece = self.cx.fs.read(&file, at, wanted as u64).await;
             let piece = piece.map_err(|errno| self.read_error(&file, errno))?;
             let is_end = piece.len() < wanted;
-            done += piece.len();
-            pieces.push(piece);
+            if done == 0 {
+                if is_end || wanted == length {
+                    return Ok(piece);
+                }
+                // One allocation, because growing it or joining pieces needs the memory twice.
+                let left = self.metadata().await?.len().saturating_sub(offset);
+                data.try_reserve_exact(left.min(length as u64) as usize)
+                    .map_err(|_| Error::from_errno(libc::ENOMEM))?;
+            }
+            data.extend_from_slice(&piece);
             if is_end {
                 break;
             }
         }
-        Ok(match pieces.len() {
-            1 => pieces.remove(0),
-            _ => pieces.concat().into(),
-        })
+        Ok(data.into())
     }
 
     fn read_error(&self, file: &FileHandle, errno: Errno) -> Error {
@@ -443,7 +490,7 @@ impl Open {
     /// Without an `offset`, it appends.
     async fn write(&self, offset: Option<u64>, data: Bytes) -> Result<()> {
         let file = self.writable()?;
-        if !self.is_dirty.swap(true, Ordering::Relaxed) {
+        if !self.is_replacement && !self.is_dirty.swap(true, Ordering::Relaxed) {
             self.cx
                 .unflushed
                 .add(self.id, &self.path, self.handle.directory, &file.inode);

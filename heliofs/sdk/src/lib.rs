@@ -41,9 +41,18 @@
 //! # Cancellation
 //!
 //! All futures are `Send` and safe to drop. An operation that has started runs to its end in the
-//! background. Dropping a [`File`] or a [`Volume`] flushes it in the background too. Failures that
+//! background. If you drop a change, every later change and every later call with a path waits for
+//! it, so it cannot overwrite what you do next through this volume or its clones.
+//!
+//! Dropping a [`File`] or a [`Volume`] flushes it in the background too. Failures that
 //! no caller receives are logged through `tracing`, and [`Volume::close`] reports the buffered
 //! writes that they lost. Call it before the runtime shuts down, which stops all background work.
+//!
+//! # Forks
+//!
+//! In a forked child, an inherited volume and its files fail with [`ErrorKind::Closed`], and
+//! dropping them does not affect the parent. Open the volume again, on a new multi-threaded
+//! runtime.
 //!
 //! # Environment
 //!
@@ -52,6 +61,7 @@
 //! the machine's role, as on a mount. It verifies a bucket's certificate with the system's CA
 //! store, `AWS_CA_BUNDLE` and the files given to [`trust_bucket_ca`].
 
+mod abandoned;
 mod config;
 mod dir;
 mod driver;
@@ -72,6 +82,7 @@ pub use meta_client::Token;
 pub use crate::config::{Config, Key, MirrorRead, Proxies};
 pub use crate::dir::{DirEntry, ReadDir};
 pub use crate::error::{Error, ErrorKind, Result};
+pub use crate::file::replacement::Replacement;
 pub use crate::file::{File, OpenOptions};
 pub use crate::internal::buckets::BucketOverride;
 pub use crate::metadata::{FileType, Metadata};

@@ -1,11 +1,15 @@
 //! One attempt at each operation on paths, with the checks that the kernel makes for a mount.
 
+use std::time::SystemTime;
+
 use bytes::Bytes;
 use heliofs_proto::v1::{Attr, FileKind, FsError};
-use heliofs_vfs::fs::attr::AttrChange;
+use heliofs_vfs::fs::attr::{AttrChange, SetTime};
+use heliofs_vfs::fs::dir::Listed;
 use heliofs_vfs::fs::namespace::NewNode;
 use heliofs_vfs::{Errno, FsResult};
 
+use crate::dir::PAGE_ENTRIES;
 use crate::driver::Context;
 use crate::resolve::{Follow, check, resolve};
 
@@ -21,6 +25,31 @@ impl Context {
             FileKind::Directory => Ok(attr.ino),
             _ => Err(FsError::NotDirectory.into()),
         }
+    }
+
+    /// What `keep` takes from each entry of a directory.
+    pub(crate) async fn list<T>(
+        &self,
+        ino: u64,
+        with_metadata: bool,
+        keep: fn(Listed) -> T,
+    ) -> FsResult<Vec<T>> {
+        let handle = self.fs.open_dir(ino);
+        let (mut entries, mut after) = (Vec::new(), 0);
+        let listed = loop {
+            let page = self.fs.read_dir(handle, after, PAGE_ENTRIES, with_metadata);
+            match page.await {
+                Err(errno) => break Err(errno),
+                Ok(page) if page.is_empty() => break Ok(entries),
+                Ok(page) => {
+                    for entry in page {
+                        after = entry.cookie;
+                        entries.push(keep(entry));
+                    }
+                }
+            }
+        };
+        self.fs.release_dir(handle).and(listed)
     }
 
     async fn make(&self, path: &Bytes, kind: FileKind, umask: u32, target: Bytes) -> FsResult<()> {
@@ -79,6 +108,39 @@ impl Context {
         self.fs.unlink(parent, name, directory, self.caller).await
     }
 
+    /// It descends by inode, so a directory that is replaced with a link cannot lead it elsewhere.
+    pub(crate) async fn remove_dir_all(&self, path: &Bytes) -> FsResult<()> {
+        let found = resolve(&self.fs, path, Follow::Never).await?;
+        let (top, (parent, name)) = (found.existing()?, found.name()?);
+        if top.kind() != FileKind::Directory {
+            return Err(FsError::NotDirectory.into());
+        }
+        let mut unlisted = vec![(parent, Bytes::copy_from_slice(name), top.ino)];
+        let mut listed = Vec::new();
+        while let Some((parent, name, directory)) = unlisted.pop() {
+            listed.push((parent, name));
+            let keep = |it: Listed| (it.name, it.kind, it.ino);
+            for (name, kind, ino) in self.list(directory, false, keep).await? {
+                if kind == FileKind::Directory {
+                    unlisted.push((directory, name, ino));
+                } else {
+                    self.unlink_if_present(directory, &name, false).await?;
+                }
+            }
+        }
+        while let Some((parent, name)) = listed.pop() {
+            self.unlink_if_present(parent, &name, true).await?;
+        }
+        Ok(())
+    }
+
+    async fn unlink_if_present(&self, parent: u64, name: &[u8], directory: bool) -> FsResult<()> {
+        match self.fs.unlink(parent, name, directory, self.caller).await {
+            Err(Errno::NOENT) => Ok(()),
+            removed => removed,
+        }
+    }
+
     pub(crate) async fn rename(&self, from: &Bytes, to: &Bytes) -> FsResult<()> {
         let from = resolve(&self.fs, from, Follow::Never).await?;
         let moved = from.existing()?;
@@ -108,6 +170,21 @@ impl Context {
             .map(drop)
     }
 
+    pub(crate) async fn set_times(
+        &self,
+        path: &Bytes,
+        accessed: Option<SystemTime>,
+        modified: Option<SystemTime>,
+    ) -> FsResult<()> {
+        let change = AttrChange {
+            atime: accessed.map(set_time).transpose()?,
+            mtime: modified.map(set_time).transpose()?,
+            ..AttrChange::default()
+        };
+        let ino = self.stat(path, Follow::Yes).await?.ino;
+        self.fs.set_attr(ino, change, self.caller).await.map(drop)
+    }
+
     pub(crate) async fn set_mode(&self, path: &Bytes, mode: u32) -> FsResult<()> {
         let change = AttrChange {
             // As in chmod(2), so that a mode from `stat` can be passed.
@@ -117,4 +194,12 @@ impl Context {
         let ino = self.stat(path, Follow::Yes).await?.ino;
         self.fs.set_attr(ino, change, self.caller).await.map(drop)
     }
+}
+
+fn set_time(time: SystemTime) -> FsResult<SetTime> {
+    let nanos = match time.duration_since(SystemTime::UNIX_EPOCH) {
+        Ok(after) => i64::try_from(after.as_nanos()),
+        Err(before) => i64::try_from(before.duration().as_nanos()).map(|nanos| -nanos),
+    };
+    nanos.map(SetTime::At).map_err(|_| Errno::INVAL)
 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
@@ -17,7 +18,8 @@ use crate::config::Config;
 use crate::dir::ReadDir;
 use crate::driver::{Context, Driver, Effect, aborted};
 use crate::error::{Error, ErrorKind, Result};
-use crate::file::{File, OpenOptions, write_whole};
+use crate::file::replacement::Replacement;
+use crate::file::{File, OpenOptions, whole};
 use crate::internal::{self, Connected, Role, Setup, Target, regions};
 use crate::metadata::Metadata;
 use crate::resolve::{Follow, bytes_of, retry_stale};
@@ -80,20 +82,44 @@ impl Volume {
     /// Creates or truncates a file, writes `data`, and returns once it is durable.
     ///
     /// As with [`std::fs::write`], a reader or a failure can find the file empty or incomplete. To
-    /// replace a file atomically, write another one and [`Volume::rename`] it.
+    /// replace a file atomically, use [`Volume::replace`].
     ///
     /// # Errors
     ///
     /// As for [`Volume::create`], [`File::write_at`] and [`File::close`].
     pub async fn write(&self, path: impl AsRef<Path>, data: impl Into<Bytes>) -> Result<()> {
-        let (cx, path) = (self.driver.context.clone(), path.as_ref().to_owned());
+        let (path, data): (PathBuf, Bytes) = (path.as_ref().to_owned(), data.into());
         let doing = format!("write {}", path.display());
-        // One task, so that a dropped future does not leave the file truncated.
-        let id = cx.unflushed.new_id();
-        let write = write_whole(cx, path, id, data.into());
-        let written = self.driver.spawn(doing, write).wait().await;
-        self.driver.context.unflushed.remove(id);
-        written
+        self.write_whole(doing, move |cx, id| whole::write(cx, path, id, data))
+            .await
+    }
+
+    /// Like [`Volume::write`] with the content of the file `from`, whose length it returns. Large
+    /// files share their stored data, so nothing is transferred. Attributes are not copied.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Volume::read`] and [`Volume::write`]. [`ErrorKind::InvalidInput`] if both paths
+    /// lead to the same file, and [`ErrorKind::DataLost`] if either file has lost writes.
+    pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<u64> {
+        let (from, to) = (from.as_ref().to_owned(), to.as_ref().to_owned());
+        let doing = format!("copy {} to {}", from.display(), to.display());
+        self.write_whole(doing, move |cx, id| whole::copy(cx, from, to, id))
+            .await
+    }
+
+    /// Starts a new file that atomically takes the place of what `path` leads to when you commit
+    /// it. It gets the permission bits of an existing file, but not its owner or its ACL.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Volume::create`]. Below feature version 13, it fails with `EOPNOTSUPP`.
+    pub async fn replace(&self, path: impl AsRef<Path>) -> Result<Replacement> {
+        let (driver, owned) = (Arc::clone(&self.driver), path.as_ref().to_owned());
+        let create =
+            move |_: Context, _: Bytes| Replacement::create(Arc::clone(&driver), owned.clone());
+        self.run("replace", path.as_ref(), Effect::Changes, create)
+            .await
     }
 
     /// Opens an existing file for reading.
@@ -122,10 +148,7 @@ impl Volume {
     /// that create or truncate without `write`; [`ErrorKind::DataLost`], as described at [`File`].
     pub async fn open_with(&self, path: impl AsRef<Path>, options: OpenOptions) -> Result<File> {
         let (driver, shown) = (Arc::clone(&self.driver), path.as_ref().to_owned());
-        let effect = match options.is_writable() {
-            true => Effect::Changes,
-            false => Effect::Reads,
-        };
+        let effect = options.effect();
         let opened = self.run("open", path.as_ref(), effect, move |cx, path| {
             let (driver, shown) = (Arc::clone(&driver), shown.clone());
             async move {
@@ -150,10 +173,13 @@ impl Volume {
 
     /// Starts to list a directory.
     pub async fn read_dir(&self, path: impl AsRef<Path>) -> Result<ReadDir> {
-        let path = path.as_ref();
-        let find = |cx: Context, path| async move { cx.directory(&path).await };
-        let ino = self.run("list", path, Effect::Reads, find).await?;
-        Ok(ReadDir::new(Arc::clone(&self.driver), path.to_owned(), ino))
+        self.list(path.as_ref(), false).await
+    }
+
+    /// Like [`Volume::read_dir`], but the same requests also fetch each entry's
+    /// [`metadata`](crate::DirEntry::metadata).
+    pub async fn read_dir_with_metadata(&self, path: impl AsRef<Path>) -> Result<ReadDir> {
+        self.list(path.as_ref(), true).await
     }
 
     /// Creates a directory with the mode `0o777` less the umask.
@@ -193,6 +219,19 @@ impl Volume {
     /// [`ErrorKind::DirectoryNotEmpty`].
     pub async fn remove_dir(&self, path: impl AsRef<Path>) -> Result<()> {
         let remove = |cx: Context, path| async move { cx.remove(&path, true).await };
+        self.run("remove", path.as_ref(), Effect::Changes, remove)
+            .await
+    }
+
+    /// Removes a directory and everything in it, one entry at a time. Symbolic links in it are
+    /// removed, and not followed.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::NotADirectory`] for a file or a symbolic link, [`ErrorKind::InvalidInput`] for
+    /// the root, and [`ErrorKind::DirectoryNotEmpty`] if entries are added meanwhile.
+    pub async fn remove_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
+        let remove = |cx: Context, path| async move { cx.remove_dir_all(&path).await };
         self.run("remove", path.as_ref(), Effect::Changes, remove)
             .await
     }
@@ -266,9 +305,58 @@ impl Volume {
             .await
     }
 
+    /// Sets the access and modification times of what `path` leads to. `None` keeps a time.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] for a time that is more than 292 years away from 1970.
+    pub async fn set_times(
+        &self,
+        path: impl AsRef<Path>,
+        accessed: Option<SystemTime>,
+        modified: Option<SystemTime>,
+    ) -> Result<()> {
+        let set =
+            move |cx: Context, path| async move { cx.set_times(&path, accessed, modified).await };
+        self.run("set the times of", path.as_ref(), Effect::Changes, set)
+            .await
+    }
+
     /// The client's metrics in the Prometheus text format, with the same names as a mount's.
+    /// A forked child gets an empty text.
     pub fn metrics(&self) -> String {
+        if self.driver.is_inherited() {
+            return String::new();
+        }
         self.driver.client().metrics()
+    }
+
+    async fn list(&self, path: &Path, with_metadata: bool) -> Result<ReadDir> {
+        let find = |cx: Context, path| async move { cx.directory(&path).await };
+        let ino = self.run("list", path, Effect::Reads, find).await?;
+        let driver = Arc::clone(&self.driver);
+        Ok(ReadDir::new(driver, path.to_owned(), ino, with_metadata))
+    }
+
+    /// `write` gets the number under which its file counts as unflushed until the caller has the result.
+    async fn write_whole<T, F>(
+        &self,
+        doing: String,
+        write: impl FnOnce(Context, u64) -> F,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        self.driver.check_process()?;
+        let cx = &self.driver.context;
+        let id = cx.unflushed.new_id();
+        let pending = self
+            .driver
+            .spawn_ordered(doing, Effect::Changes, write(cx.clone(), id));
+        let written = pending.wait().await;
+        cx.unflushed.remove(id);
+        written
     }
 
     async fn stat(&self, path: &Path, follow: Follow) -> Result<Metadata> {
@@ -295,12 +383,16 @@ impl Volume {
             let result = retry_stale(|| attempt(cx.clone(), path.clone())).await;
             result.map_err(|errno| effect.error(errno))
         };
-        self.driver.spawn(doing, operation).wait().await
+        let pending = self.driver.spawn_ordered(doing, effect, operation);
+        pending.wait().await
     }
 }
 
 impl fmt::Debug for Volume {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.driver.is_inherited() {
+            return formatter.write_str("Volume(inherited)");
+        }
         let region = self.driver.context.fs.session().region();
         formatter
             .debug_tuple("Volume")

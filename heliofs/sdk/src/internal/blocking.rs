@@ -15,6 +15,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{Attr, FileKind, LockKind, Welcome};
 use heliofs_vfs::fs::attr::AttrChange;
 use heliofs_vfs::fs::data::Seek;
+use heliofs_vfs::fs::dir::Listed;
 use heliofs_vfs::fs::file::OpenHow;
 use heliofs_vfs::fs::lock::LockRange;
 use heliofs_vfs::fs::namespace::{Looked, NewNode};
@@ -25,9 +26,6 @@ use crate::driver::{Context, Driver, Effect};
 use crate::file::{File, Handle, OpenOptions};
 use crate::resolve::{Follow, bytes_of, resolve, retry_stale};
 use crate::{Result, Volume};
-
-/// The entries that one call takes from the file system, which fetches pages of its own.
-const PAGE_ENTRIES: usize = 1024;
 
 fn owned(name: &OsStr) -> Bytes {
     bytes_of(name.as_ref())
@@ -176,21 +174,8 @@ impl Inode {
     /// All entries of this directory. Their attributes are cached for the lookups that follow.
     pub fn list(&self) -> io::Result<Vec<(OsString, FileKind)>> {
         self.call(|cx, ino| async move {
-            let handle = cx.fs.open_dir(ino);
-            let (mut entries, mut after) = (Vec::new(), 0);
-            let listed = loop {
-                match cx.fs.read_dir(handle, after, PAGE_ENTRIES, true).await {
-                    Err(errno) => break Err(errno),
-                    Ok(page) if page.is_empty() => break Ok(entries),
-                    Ok(page) => {
-                        for entry in page {
-                            after = entry.cookie;
-                            entries.push((OsStr::from_bytes(&entry.name).to_owned(), entry.kind));
-                        }
-                    }
-                }
-            };
-            cx.fs.release_dir(handle).and(listed)
+            let keep = |it: Listed| (OsStr::from_bytes(&it.name).to_owned(), it.kind);
+            cx.list(ino, true, keep).await
         })
     }
 
