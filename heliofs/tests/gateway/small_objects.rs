@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use object_store::ObjectStoreExt;
+use serde_json::Value;
 
 use super::served::{Gateway, expect};
 use super::{VOLUME, gateway_alone, put_in_parts, wait};
 use crate::mount::appends::{encrypted_cluster, places, until_last_move_finishes, without_bucket};
-use crate::support::{Cluster, always_upload, noise};
+use crate::support::{Cluster, always_upload, noise, scratch};
 
 fn put(gateway: &Gateway, length: usize) {
     let (store, key) = (gateway.bucket("bucket"), length.to_string().into());
@@ -76,19 +77,27 @@ fn a_gateway_without_allowance_uploads_small_objects() {
 }
 
 /// The gateway still has allowance when a clone fills the volume, so its inline commit is rejected.
-/// If a heartbeat withdraws the allowance first, it uploads at once.
 #[test]
 fn an_object_is_uploaded_if_a_clone_has_just_exceeded_the_inline_limit() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "3s"]);
+    // A heartbeat would withdraw the allowance, and clients send three in each lease.
+    let directory = scratch();
+    let settings = directory.path().join("meta.toml");
+    std::fs::write(
+        &settings,
+        "[sessions]\nlease = \"10m\"\ntimeout = \"30m\"\n",
+    )
+    .unwrap();
+    let cluster = Cluster::with_dirs(1, |_, _| None, &["--config", settings.to_str().unwrap()]);
     cluster.format_file(VOLUME, &[]);
-    let mut crashing = Gateway::of(&cluster, VOLUME, &[]);
-    expect(crashing.ask("PUT", "bucket", &[]), 200, &[]);
+    let mut writer = Gateway::of(&cluster, VOLUME, &[]);
+    expect(writer.ask("PUT", "bucket", &[]), 200, &[]);
     without_bucket(&cluster, || {
         for seed in 0..32 {
-            let (store, key) = (crashing.bucket("bucket"), format!("half/0/{seed}").into());
+            let (store, key) = (writer.bucket("bucket"), format!("half/0/{seed}").into());
             wait(store.put(&key, noise(128 << 10, seed).into())).unwrap();
         }
-        crashing.process.kill();
+        writer.process.signal(Signal::SIGTERM);
+        assert!(writer.process.wait(Duration::from_secs(60)).success());
     });
     let url = cluster.volume_url(VOLUME);
     for copy in 1..9 {
@@ -104,4 +113,14 @@ fn an_object_is_uploaded_if_a_clone_has_just_exceeded_the_inline_limit() {
     put(&gateway, 9000);
     assert!(is_uploaded(&cluster, 9000));
     verify(&gateway, 9000);
+
+    // The changelog includes the rejected command.
+    let log = cluster.run(&["changelog", &url, "--json"]).success().out;
+    let segments: Vec<usize> = log
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap())
+        .filter(|entry| entry["op"] == "put" && entry["fields"]["path"] == "bucket/9000")
+        .map(|entry| entry["fields"]["segments"].as_array().unwrap().len())
+        .collect();
+    assert_eq!(segments, [0, 1]);
 }

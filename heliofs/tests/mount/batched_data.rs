@@ -1,15 +1,16 @@
 //! The data of a small new file travels in the batch that publishes it.
 
 use std::fs::{self, File, Permissions};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
 
+use crate::support::health::Monitor;
 use crate::support::secured::Secured;
 use crate::support::{Cluster, Mount, Outage, Process, noise, scratch, wait_for};
 
@@ -72,6 +73,15 @@ fn drop_requests(cluster: &mut Cluster, mount: &Mount) {
     cluster.kill_node(0);
     cluster.start_node(0);
     kill(mount.process.pid(), Signal::SIGCONT).unwrap();
+}
+
+/// Whether the series reaches `value` while the node is frozen. After a stall it may never do so.
+fn reaches(monitor: &Monitor, series: &str, value: f64) -> bool {
+    let give_up = Instant::now() + Duration::from_secs(3);
+    wait_for(series, SOON, || {
+        let is_reached = monitor.value(series).is_some_and(|it| it >= value);
+        (is_reached || Instant::now() > give_up).then_some(is_reached)
+    })
 }
 
 /// Publishes files by rename: one as rsync does, one under a new name, and one that stays open.
@@ -272,8 +282,18 @@ fn standalone(cluster: &Cluster, op: &str) -> Vec<Value> {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn after_a_crash_only_data_that_was_written_again_is_committed_again() {
+    assert_only_rewritten_data_is_committed_again(&UNFLUSHED);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn queued_data_is_committed_once_after_a_crash_with_writeback() {
+    assert_only_rewritten_data_is_committed_again(&[&UNFLUSHED[..], &["--writeback"]].concat());
+}
+
+fn assert_only_rewritten_data_is_committed_again(flags: &[&str]) {
     let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::of(&cluster, VOLUME, flags);
     let (name, open) = without_responses(&cluster, &mount, |directory| {
         let mut patched = File::create_new(directory.join("draft")).unwrap();
         patched.write_all(b"first").unwrap();
@@ -293,14 +313,47 @@ fn after_a_crash_only_data_that_was_written_again_is_committed_again() {
     let directory = other.join(&name);
     assert_published(&directory);
     assert_eq!(fs::read(directory.join("patched")).unwrap(), b"later");
-    let commits = standalone(&cluster, "commit");
     for name in ["target", OBJECT, "open"] {
-        let ino = fs::metadata(directory.join(name)).unwrap().ino();
-        let mut files = commits
-            .iter()
-            .flat_map(|it| it["files"].as_array().unwrap());
-        assert!(files.all(|it| it["inode"] != ino), "{name}: {commits:?}");
+        assert_committed_only_in_batches(&cluster, &directory.join(name));
     }
+}
+
+fn assert_committed_only_in_batches(cluster: &Cluster, path: &Path) {
+    let ino = fs::metadata(path).unwrap().ino();
+    let commits = standalone(cluster, "commit");
+    let mut files = commits
+        .iter()
+        .flat_map(|it| it["files"].as_array().unwrap());
+    assert!(files.all(|it| it["inode"] != ino), "{path:?}: {commits:?}");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn queued_data_that_was_also_staged_is_committed_once_after_a_crash() {
+    wait_for("queued data to be staged", SOON, || {
+        let (cluster, monitor) = (cluster(), Monitor::on_free_port());
+        let flags = [
+            &monitor.flags()[..],
+            &["--writeback", "--flush-age", "100ms"],
+        ]
+        .concat();
+        let mount = Mount::of(&cluster, VOLUME, &flags);
+        let (name, ()) = without_responses(&cluster, &mount, |directory| {
+            fs::write(directory.join("temporary"), content(1)).unwrap();
+            fs::rename(directory.join("temporary"), directory.join("target")).unwrap();
+        });
+        let is_staged = reaches(&monitor, "heliofs_fuse_staged_files", 1.0);
+        mount.process.freeze();
+        node(&cluster).signal(Signal::SIGCONT);
+        kill(mount.process.pid(), Signal::SIGCONT).unwrap();
+        mount.crash_worker();
+        monitor.wait_for_value("heliofs_fuse_staged_files", 0.0);
+        let other = cluster.mount(VOLUME);
+        let target = other.join(&name).join("target");
+        assert!(fs::read(&target).unwrap() == content(1));
+        assert_committed_only_in_batches(&cluster, &target);
+        is_staged.then_some(())
+    });
 }
 
 #[test]
@@ -329,25 +382,41 @@ fn a_link_travels_in_a_batch_and_so_does_the_removal_of_the_first_name() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_link_that_loses_a_race_after_a_revocation_fails() {
-    let mut cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    let (name, (early, outcome)) = without_responses(&cluster, &mount, |directory| {
-        let (first, second) = (directory.join("first"), directory.join(OBJECT));
-        fs::write(&first, "ours").unwrap();
-        let (done, outcome) = mpsc::channel();
-        std::thread::spawn(move || done.send(fs::hard_link(first, second)));
-        (outcome.recv_timeout(Duration::from_millis(300)), outcome)
+fn a_link_that_loses_a_race_after_a_revocation_fails_and_is_not_a_loss() {
+    const QUEUED: &str = "heliofs_fuse_ahead_changes_total";
+    wait_for("a batched link to be rejected", SOON, || {
+        let (mut cluster, monitor) = (cluster(), Monitor::on_free_port());
+        let mount = Mount::of(&cluster, VOLUME, &[UNFLUSHED, monitor.flags()].concat());
+        let (name, ()) = without_responses(&cluster, &mount, |directory| {
+            fs::write(directory.join("first"), "ours").unwrap();
+        });
+        let before = monitor.value(QUEUED).unwrap();
+        let [first, second] = ["first", OBJECT].map(|it| mount.join(&name).join(it));
+        let link = std::thread::spawn(move || fs::hard_link(first, second));
+        // The commit and the link.
+        if !reaches(&monitor, QUEUED, before + 2.0) {
+            node(&cluster).signal(Signal::SIGCONT);
+            link.join().unwrap().unwrap();
+            return None;
+        }
+        drop_requests(&mut cluster, &mount);
+        let other = cluster.mount(VOLUME);
+        let theirs = other.join(&name);
+        // This waits until the stopped worker has lost its delegation.
+        fs::hard_link(theirs.join("target"), theirs.join(OBJECT)).unwrap();
+        mount.process.signal(Signal::SIGCONT);
+        let error = link.join().unwrap().unwrap_err();
+        assert_eq!(fs::read(theirs.join(OBJECT)).unwrap(), b"old");
+        if error.kind() != ErrorKind::AlreadyExists {
+            // The call has timed out before the verdict.
+            return None;
+        }
+        File::open(mount.join(&name)).unwrap().sync_all().unwrap();
+        fs::remove_file(mount.join(&name).join("first")).unwrap();
+        assert_eq!(monitor.value("heliofs_fuse_ahead_lost_total"), Some(0.0));
+        assert!(!mount.process.log().contains("did not take effect"));
+        Some(())
     });
-    drop_requests(&mut cluster, &mount);
-    let other = cluster.mount(VOLUME);
-    let theirs = other.join(&name);
-    // This waits until the stopped worker has lost its delegation.
-    fs::hard_link(theirs.join("target"), theirs.join(OBJECT)).unwrap();
-    mount.process.signal(Signal::SIGCONT);
-    assert!(early.is_err(), "the link did not wait: {early:?}");
-    outcome.recv_timeout(SOON).unwrap().unwrap_err();
-    assert_eq!(fs::read(theirs.join(OBJECT)).unwrap(), b"old");
 }
 
 #[test]
@@ -405,6 +474,42 @@ fn without_a_delegation_the_data_and_the_rename_are_one_command() {
             (file.ctime(), file.ctime_nsec())
         );
         (after == [commits, renames, batches + 1]).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn without_a_delegation_a_rejected_commit_fails_the_rename_and_its_data_is_saved() {
+    wait_for("the rename to travel with the commit", SOON, || {
+        let mut cluster = cluster();
+        let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+        let [from, to] = ["temporary", "result"].map(|it| mount.join(it));
+        fs::write(&from, content(1)).unwrap();
+        assert!(!to.exists());
+        node(&cluster).freeze();
+        let (done, outcome) = mpsc::channel();
+        std::thread::spawn(move || done.send(fs::rename(from, to)));
+        let early = outcome.recv_timeout(Duration::from_millis(300));
+        drop_requests(&mut cluster, &mount);
+        let other = cluster.mount(VOLUME);
+        // This waits until the stopped worker has lost its delegation.
+        fs::write(other.join("temporary"), "theirs").unwrap();
+        File::open(other.join("temporary"))
+            .unwrap()
+            .sync_all()
+            .unwrap();
+        mount.process.signal(Signal::SIGCONT);
+        assert!(early.is_err(), "the rename did not wait: {early:?}");
+        let renamed = outcome.recv_timeout(SOON).unwrap();
+        // The changelog includes rejected commands.
+        if standalone(&cluster, "batch").is_empty() {
+            return None;
+        }
+        renamed.unwrap_err();
+        mount.process.wait_for_line("heliofs staging ls");
+        assert!(!other.join("result").exists());
+        assert_eq!(fs::read(other.join("temporary")).unwrap(), b"theirs");
+        Some(())
     });
 }
 
