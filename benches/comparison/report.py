@@ -24,6 +24,7 @@ NAMES = {
 FILE_SYSTEMS = ("heliofs", "other", "juicefs")
 USAGE_DIGITS = {"workload_cpu_seconds": 2, "cpu_seconds": 2, "fetched_mib": 0, "requests": 0}
 LATENCY_DIGITS = {"median_ms": 2, "p99_ms": 2, "per_second": 0, "node_peak_mib": 0}
+FLOOD_DIGITS = {"files": 0, "inline_mib": 0, "node_mib": 0, "node_peak_mib": 0}
 SAVED = "†"
 ABSENT = "-"
 
@@ -35,6 +36,7 @@ def render(results: Results) -> str:
         programs(results, "programs", "Program"),
         programs(results, "further", "Further program"),
         latency(results),
+        long_flood(results),
         memory(results),
         growth(results),
         provenance(results),
@@ -126,14 +128,29 @@ def programs(results: Results, group: str, title: str) -> str:
 
 
 def latency(results: Results) -> str:
-    trials = [trial for trial in results.trials if trial.group in LATENCY]
-    measured = dict.fromkeys((label, trial.system) for trial in trials for label in trial.samples)
+    header = ["Latency", "System", "Median, ms", "p99, ms", "Per second", "Node peak RSS, MiB"]
+    return table(header, lines_with(results, LATENCY_DIGITS))
+
+
+def long_flood(results: Results) -> str:
+    header = ["Long flood", "System", "Files", "Inline, MiB", "Node RSS, MiB", "Node peak RSS, MiB"]
+    return table(header, lines_with(results, FLOOD_DIGITS))
+
+
+def lines_with(results: Results, digits: dict[str, int]) -> list[list[str]]:
+    """A line for each sample of the latency groups that has all of these values."""
+    measured = dict.fromkeys(
+        (label, trial.system)
+        for trial in results.trials
+        if trial.group in LATENCY
+        for label, sample in trial.samples.items()
+        if digits.keys() <= sample.keys()
+    )
     lines = []
     for label, system in measured:
-        values = [value(results, system, label, *column) for column in LATENCY_DIGITS.items()]
+        values = [value(results, system, label, *column) for column in digits.items()]
         lines.append([label, NAMES[system], *values])
-    header = ["Latency", "System", "Median, ms", "p99, ms", "Per second", "Node peak RSS, MiB"]
-    return table(header, lines)
+    return lines
 
 
 def memory(results: Results) -> str:

@@ -15,7 +15,7 @@ from .settings import BUILDS, Conditions
 # Raise this when a workload changes, so that older files are no longer merged.
 FORMAT = 6
 # These conditions do not affect the systems whose results are reused.
-HELIOFS_ONLY = ("mount_flags", "node_flags")
+HELIOFS_ONLY = ("flood_seconds", "mount_flags", "node_flags")
 
 
 @dataclass

@@ -37,6 +37,7 @@ SAVED=FILE            Take JuiceFS and the limits from an earlier OUT. The table
 SCALE_MIB=256         The smaller file size of the group scale.
 SCALE_FILES=4000      The smaller file count of the group scale.
 PROGRAMS_SCALE=1      Multiplies the files and transactions of the groups programs and further.
+FLOOD_SECONDS=120     The duration of the last phase of the group flood, which shows node memory.
 HELIOFS_SCRATCH=DIR   The directory for logs and caches, which should be on a disk [default: TMPDIR].
 """
 
@@ -95,6 +96,7 @@ class Conditions:
     settle_seconds: int
     resident: bool
     programs_scale: int
+    flood_seconds: int
     mount_flags: list[str]
     node_flags: list[str]
 
@@ -160,6 +162,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             number("SETTLE", 0, 0),
             switch("RESIDENT"),
             number("PROGRAMS_SCALE", 1, 1),
+            number("FLOOD_SECONDS", 120, 4),
             flags("MOUNT_FLAGS"),
             flags("NODE_FLAGS"),
         ),

@@ -23,6 +23,7 @@ T = TypeVar("T")
 # Each trial has its own network namespace, so these ports are always free.
 BUCKET_PORT = 24000
 NODE_PORTS = {node: 24010 + node for node in range(1, NODES_MAX + 1)}
+METRICS_PORTS = {node: 24020 + node for node in NODE_PORTS}
 META_PORT = 24004
 
 FAR_ROUND_TRIP_MS = 20
@@ -111,10 +112,12 @@ class System:
         print(f"    {seconds:8.3f} s  {label}", flush=True)
         return result
 
+    def node_pids(self) -> list[int]:
+        return [it.pid for name, it in self.servers.running.items() if name.startswith("node-")]
+
     def record_node_memory(self, label: str) -> None:
         """Adds the highest peak so far of any metadata node of heliofs to a sample."""
-        nodes = [it.pid for name, it in self.servers.running.items() if name.startswith("node-")]
-        if nodes:
+        if nodes := self.node_pids():
             self.samples[label]["node_peak_mib"] = max(memory_mib(it, "VmHWM") for it in nodes)
 
     def verify(self, path: Path, size: int) -> None:
@@ -197,6 +200,8 @@ class Heliofs(Distributed):
         name = f"node-{node}"
         place = ("--data-dir", Path(name).absolute(), "--listen", f"127.0.0.1:{port}")
         flags = (*flags, *self.conditions.node_flags)
+        if self.group == "flood":
+            flags = (*flags, "--metrics", f"127.0.0.1:{METRICS_PORTS[node]}")
         self.servers.start(name, self.program, "meta", "--id", node, *place, *flags)
 
     def add_node(self, node: int) -> None:

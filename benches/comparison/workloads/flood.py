@@ -1,14 +1,18 @@
-"""The group `flood`: one mount's metadata latency while another syncs small files at full speed."""
+"""The group `flood`: metadata latency and node memory while a mount syncs small files nonstop."""
 
+import http.client
 import itertools
 import multiprocessing
+import re
 import time
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from ..content import write
-from ..systems import System
+from ..content import MIB, write
+from ..processes import memory_mib
+from ..systems import METRICS_PORTS, System
 from .steps import parallel, record_latency, timed
 
 THREADS = 16
@@ -18,6 +22,7 @@ START_SECONDS = 5
 SECONDS = 10
 # Without a pause, most samples would come from the moments in which operations are fast.
 PROBE_PAUSE_SECONDS = 0.01
+LONG_FLOOD_SAMPLES = 4
 
 
 def run(system: System) -> None:
@@ -41,25 +46,61 @@ def run(system: System) -> None:
             directory = writer / f"flood{kib}"
             directory.mkdir()
             system.pause()
-            flooding = process.submit(flood, directory, kib << 10)
+            flooding = process.submit(flood, directory, kib << 10, START_SECONDS, SECONDS)
             probe(f"committed mkdir, start of a flood of {kib} KiB", START_SECONDS)
             probe(f"committed mkdir, sustained flood of {kib} KiB", SECONDS)
             label = f"the flood: write and fsync {kib} KiB, {THREADS} threads"
             record_latency(system, label, flooding.result(), SECONDS)
     for kib in SIZES_KIB:
-        sample = sorted((other / f"flood{kib}").glob("*/*"))[::20]
-        parallel(THREADS, partial(system.verify, size=kib << 10), sample)
+        verify_sample(system, other / f"flood{kib}", kib << 10)
+    long_flood(system, writer, other)
 
 
-def flood(directory: Path, size: int) -> list[float]:
+def long_flood(system: System, writer: Path, other: Path) -> None:
+    """Samples the nodes' memory. No other mount is active, so the flood is not paced."""
+    kib, seconds = max(SIZES_KIB), system.conditions.flood_seconds / LONG_FLOOD_SAMPLES
+    names = [f"long{number}" for number in range(LONG_FLOOD_SAMPLES)]
+    files, before = 0, inline_bytes(system)
+    for number, name in enumerate(names, 1):
+        (writer / name).mkdir()
+        files += len(flood(writer / name, kib << 10, 0, seconds))
+        system.servers.check()
+        resident = max(memory_mib(pid, "VmRSS") for pid in system.node_pids())
+        inline = (inline_bytes(system) - before) / MIB
+        label = f"write and fsync {kib} KiB, after {number * seconds:g} s"
+        system.samples[label] = {"files": files, "inline_mib": inline, "node_mib": resident}
+        system.record_node_memory(label)
+        print(f"    {resident:6.0f} MiB  {label}", flush=True)
+    for name in names:
+        verify_sample(system, other / name, kib << 10)
+
+
+def inline_bytes(system: System) -> float:
+    """Sums all nodes, because each counts only while it leads. Older builds have no such metric."""
+    total = 0.0
+    for node in range(1, system.conditions.nodes + 1):
+        with closing(http.client.HTTPConnection("127.0.0.1", METRICS_PORTS[node])) as connection:
+            connection.request("GET", "/metrics")
+            metrics = connection.getresponse().read().decode()
+        values = re.findall(r"\nheliofs_meta_inline_spent_bytes_total\S* (\S+)", metrics)
+        total += sum(map(float, values))
+    return total
+
+
+def verify_sample(system: System, directory: Path, size: int) -> None:
+    sample = sorted(directory.glob("*/*"))[::20]
+    parallel(THREADS, partial(system.verify, size=size), sample)
+
+
+def flood(directory: Path, size: int, start_seconds: float, seconds: float) -> list[float]:
     """Returns the latency of each file that was written after the start."""
-    sustained = time.monotonic() + START_SECONDS
+    sustained = time.monotonic() + start_seconds
 
     def write_files(thread: int) -> list[float]:
         own = directory / str(thread)
         own.mkdir()
         latencies, numbers = [], itertools.count()
-        while (now := time.monotonic()) < sustained + SECONDS:
+        while (now := time.monotonic()) < sustained + seconds:
             latency = timed(partial(write, own / f"{thread}-{next(numbers)}", size))
             if now >= sustained:
                 latencies.append(latency)
