@@ -226,6 +226,41 @@ fn a_rejected_commit_cancels_the_rename_and_its_data_is_saved() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_sync_behind_a_full_batch_uploads_its_data() {
+    // An attempt misses the backlog if the call starts only after the node has resumed.
+    wait_for("an upload", SOON, || {
+        let cluster = cluster();
+        let [mount, other] = [(); 2].map(|()| Mount::of(&cluster, VOLUME, &UNFLUSHED));
+        let (name, file) = without_responses(&cluster, &mount, |directory| {
+            for seed in 0..3 {
+                let temporary = directory.join("temporary");
+                fs::write(&temporary, noise(90_000, seed)).unwrap();
+                fs::rename(temporary, directory.join(seed.to_string())).unwrap();
+            }
+            let mut file = File::create(directory.join("synced")).unwrap();
+            file.write_all(&content(9)).unwrap();
+            file
+        });
+        let (done, synced) = mpsc::channel();
+        std::thread::spawn(move || done.send(file.sync_all()).unwrap());
+        let early = synced.recv_timeout(Duration::from_millis(300));
+        node(&cluster).signal(Signal::SIGCONT);
+        assert!(early.is_err(), "fsync returned without the cluster");
+        synced.recv().unwrap().unwrap();
+
+        let path = other.join(&name).join("synced");
+        assert!(fs::read(&path).unwrap() == content(9));
+        let ino = fs::metadata(path).unwrap().ino();
+        let is_upload = |it: &Value| it["files"][0]["inode"] == ino && !it["segments"][0].is_null();
+        standalone(&cluster, "commit")
+            .iter()
+            .any(is_upload)
+            .then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_sync_needs_the_bucket_only_above_the_limit_in_total() {
     let cluster = cluster();
     let flags = [

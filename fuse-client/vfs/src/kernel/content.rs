@@ -236,8 +236,7 @@ impl Kernel {
         }
         let is_pending = self.cx.coherence.ahead.lock().is_pending(file.inode.ino);
         if is_pending && !self.data.storage.stages() {
-            // The data shares the round of the file's creation. Otherwise it is flushed below.
-            self.data.queue_commit(&file.inode).await?;
+            self.data.begin_sync(&file.inode).await?;
         }
         self.outbox.settled_all(Some(file.inode.ino)).await?;
         if self.stage_reserved(&file.inode).await? {

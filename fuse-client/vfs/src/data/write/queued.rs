@@ -31,6 +31,25 @@ impl InodeState {
 }
 
 impl Data {
+    /// Starts to store the data of a file that has deferred operations. The caller then flushes it.
+    ///
+    /// The data normally shares their batch. Batches leave one at a time, so behind a full one it
+    /// is uploaded instead, which scales with the number of writers.
+    pub(crate) async fn begin_sync(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
+        let queued_bytes = self.cx.coherence.ahead.lock().queue.commit_bytes();
+        if queued_bytes < COMMAND_BYTES_MAX {
+            self.queue_commit(inode).await?;
+        } else if let Ok(_changing) = inode.changing.try_lock() {
+            let mut state = inode.lock();
+            if state.may_queue() && state.batches.queued.is_none() {
+                self.seal(inode, &mut state, false);
+                drop(state);
+                self.uploader.pack();
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether all of the file's dirty data is in the queue of deferred operations.
     /// Otherwise the caller has to flush it.
     pub(crate) async fn queue_commit(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<bool> {
