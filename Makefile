@@ -1,4 +1,4 @@
-# heliofs: `make demo` shows it working, `make test` tests it. `make help` lists the rest.
+# heliofs: `make demo` shows it working, `make test` tests it. `make help` lists the common targets.
 # What users install and what measures uses the release profile. Tests, the demo and lint use the dev profile.
 
 SHELL := /bin/bash
@@ -6,23 +6,28 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/tools
 # Separately, so that the harness tests exactly what users install.
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
+COMMON := demo build install package test test-chaos lint docs semver model bench help-all
+FORMAT_HELP := sed -E 's/^([a-z-]+):.*\#\# (.*)/  make \1\t\2/' | expand -t 24
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: help help-all build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
-help: ## What can be made
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
+help: ## List the common targets
+	@for target in $(COMMON); do grep -h "^$$target:.*## " $(MAKEFILE_LIST); done | $(FORMAT_HELP)
 
-demo: ## A cluster, a mount, a leader killed in the middle of a copy, every byte compared; recovery from the backup; a mirror region takes over
+help-all: ## List all targets, including the long tests and the other benchmarks
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | $(FORMAT_HELP)
+
+demo: ## Show a cluster surviving a leader failure, a recovery and a regional failover
 	@scripts/demo
 
-demo-edge: ## A region without a bucket of its own, 100 ms away: its mounts find a group of proxies and share what they read
+demo-edge: ## Show mounts 100 ms from their bucket sharing a proxy cache
 	@scripts/demo-edge
 
-test: ## The test suite, as root; ONLY=mount::locks: the tests whose names contain that
+test: ## Run the test suite as root (ONLY=mount::locks selects tests)
 	@scripts/test $(ONLY)
 
-test-chaos: ## The runs of the fault injection harness that need the machine for themselves, such as the production profile; CI runs them
+test-chaos: ## Run the fault injection tests, which need an idle machine
 	@scripts/test --chaos
 
 test-long: ## The soak and scale tests at full length; `make test` runs short versions of them
@@ -34,18 +39,18 @@ test-kernels: ## The differential workload and the hand-off tests on Debian's Li
 test-kubernetes: ## The Helm chart and the CSI driver on a real single-node Kubernetes, as root; HELIOFS=PROGRAM: one that is built
 	@scripts/test-kubernetes
 
-docs: ## Regenerates the reference pages in docs/reference
+docs: ## Regenerate the pages in docs/reference
 	@HELIOFS_UPDATE_DOCS=1 scripts/test reference::
 
-build: ## The heliofs command, at $(CARGO_TARGET_DIR)/release/heliofs
+build: ## Build the optimized binary
 	@scripts/setup build
 	cargo build --release --locked -p heliofs
 
-install: build ## Installs the command below $(PREFIX) (default /usr/local), with the fstab helper, man pages, completions and units
+install: build ## Build and install under PREFIX (default /usr/local)
 	@folder=$$(mktemp -d) && packaging/assemble $(CARGO_TARGET_DIR)/release/heliofs $$folder && \
 		PREFIX=$(PREFIX) DESTDIR=$(DESTDIR) $$folder/install.sh && rm -r $$folder
 
-package: ## A Debian package and a tarball in dist/; HELIOFS=PROGRAM: of one that is built
+package: ## Build a Debian package and a tarball in dist/ (HELIOFS=PROGRAM skips the build)
 	@scripts/setup package
 	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
 	@packaging/package $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
@@ -62,7 +67,7 @@ faults: ## Each fault of an S3 server for a minute, under fsx and a checked load
 churn: ## Stored bytes beside live bytes under random changes; OPERATIONS and LIVE_MIB set the size
 	@scripts/churn
 
-chaos: ## Each way to break a cluster with three seeds, a minute each, then both sides of a mirror; goes on where it stopped; JOBS=2: two runs at once
+chaos: ## Run every fault with three seeds, then faults on a mirror; resumable; JOBS=2: two runs at once
 	@scripts/setup test
 	$(BUILD_HARNESS)
 	$(CARGO_TARGET_DIR)/release/jepsen matrix --time 60 --seeds 3 --pause 100 --jobs $(or $(JOBS),1)
@@ -92,7 +97,7 @@ differential: ## Random system calls on three mounts under faults, compared with
 	@PYTHONPATH=jepsen python3 -m differential $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs) \
 		$(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(FLAGS)
 
-kills: ## A thousand leaders are killed under load; tells how long reads and changes waited
+kills: ## Kill a thousand leaders under load, and report the latency of reads and writes
 	@scripts/setup test
 	$(BUILD_HARNESS)
 	$(CARGO_TARGET_DIR)/release/jepsen run --nemesis kill-leaders --workload registers,names,counter,publish --faults 1000 --pause 50
@@ -102,25 +107,25 @@ simulate: ## Leaders and mounts in simulated time, under faults; SEEDS=100000 fo
 	cargo build --release --locked -p heliofs-simulation
 	$(CARGO_TARGET_DIR)/release/simulate --seeds $(or $(SEEDS),10000)
 
-model: ## Every state of the model of holders and outboxes: all scenes and variants, in minutes
+model: ## Check every state of the delegation model, which takes minutes
 	python3 jepsen/model/holder.py --all
 
 wipes: ## A hundred times a proxy with dirty segments is killed and its disk wiped
 	HELIOFS_WIPES=100 scripts/test --one proxy::writeback::nothing_is_lost
 
-soak: ## Ten minutes of two mounts that answer ahead, under killed and silent leaders
+soak: ## Run deferred operations on two mounts for ten minutes while leaders fail
 	HELIOFS_SOAK_SECONDS=600 scripts/test --one mount::directory_soak::
 
-planted: ## Bugs on purpose: the chaos harness must find each; BUGS="NAME…" for some
+planted: ## Check that fault injection finds each planted bug; BUGS="NAME…" selects bugs
 	@scripts/planted $(BUGS)
 
-caps: ## 2 GiB of log written at a source whose mirror, with a cap of 256 MiB, is away; it comes back and keeps its objects
+caps: ## Check that a mirror keeps its objects after it has fallen behind its log cap
 	HELIOFS_CAP_MIB=256 scripts/test --one mirror::copy::a_mirror_away_past_its_cap
 
 fuzz: ## A million rounds of decoding damaged segments and records
 	FUZZ_ITERATIONS=1000000 scripts/test --one of_any_bytes
 
-bench: ## heliofs beside JuiceFS on a bucket with cloud-like latency, as root; ONLY="large tree": some groups; `benches/compare --help` lists the settings
+bench: ## Compare performance with JuiceFS as root (ONLY="large tree" selects groups)
 	@scripts/setup bench
 	@benches/compare $(ONLY)
 
@@ -148,13 +153,13 @@ bench-failover: ## How long creates stand still when the leader is killed, or fr
 bench-handoff: ## How long programs wait while a mount is upgraded, or recovers from a crash
 	@benches/handoff
 
-token-trials: ## A thousand times: what was written before a token is in the mirror's own bucket after it was waited for
+token-trials: ## Check a thousand times that data is in the replica bucket after a wait for its consistency token
 	HELIOFS_TOKEN_TRIALS=1000 scripts/test --one mirror::copy::a_token
 
-promotion-pause: ## How long nobody writes while three nodes hand over to three that are 100 ms away; at most 5 s
+promotion-pause: ## Check that a planned promotion over a 100 ms link pauses writes for at most 5 s
 	HELIOFS_PAUSE_MAX_MS=5000 scripts/test --one mirror::promote::three_nodes
 
-bench-copy: ## How fast objects are copied into a mirror's own bucket by one worker and by two, over a link
+bench-copy: ## How fast objects are copied into a replica bucket by one worker and by two, over a link
 	@benches/copy
 
 bench-backup: ## What a backup costs of the create rate, and the time and memory that recovering a million files takes
@@ -163,7 +168,7 @@ bench-backup: ## What a backup costs of the create rate, and the time and memory
 bench-restore: ## restore --at beside cp -a from mount --at, for small and large files
 	@benches/restore
 
-fill: ## A volume of 10 GiB is copied into a mirror's own bucket by two workers, and every byte compared
+fill: ## A volume of 10 GiB is copied into a replica bucket by two workers, and every byte compared
 	@HELIOFS_BENCH_MIB=10240 HELIOFS_BENCH_RTT=50 HELIOFS_BENCH_THREADS=8 HELIOFS_BENCH_WORKERS=2 benches/copy
 
 bench-mirror: ## How far a mirror is behind over links of 50, 150 and 300 ms, and how quickly it catches up
@@ -172,10 +177,10 @@ bench-mirror: ## How far a mirror is behind over links of 50, 150 and 300 ms, an
 bench-console: ## How long each page of the console takes to load with 1,000 sessions and 100 volumes
 	@benches/console
 
-lint: ## rustfmt, clippy, shellcheck, ruff, mypy and helm
+lint: ## Check formatting and run the linters
 	@scripts/lint
 
-semver: ## Checks that Rust programs written for the last release still compile
+semver: ## Check the public Rust API against the last release
 	@scripts/semver
 
 deny: ## Checks the licences and sources of all dependencies, and the banned ones
