@@ -3,5 +3,5 @@
 A trial runs one group of workloads on one system, with new servers and a new volume. `main` plans
 the trials from the `settings` and runs each in a `sandbox`. There, `trial` starts one of the
 `systems` and runs the `workloads`. `results` stores the samples, and `report` prints the tables.
-docs/PERFORMANCE.md describes the method.
+benches/README.md describes the method.
 """

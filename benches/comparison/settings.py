@@ -184,7 +184,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
     if "other" in settings.systems and "other" not in settings.programs:
         raise Failure("the system other needs OTHER=PROGRAM")
     if not any(map(settings.systems_for, settings.groups)):
-        raise Failure("none of these systems runs any of these groups; see docs/PERFORMANCE.md")
+        raise Failure("none of these systems runs any of these groups; see benches/README.md")
     if not settings.scratch.is_dir():
         raise Failure(f"{settings.scratch} is not a directory; set HELIOFS_SCRATCH to one")
     if (out := settings.out) and (out.is_dir() or not os.access(out.parent, os.W_OK)):
