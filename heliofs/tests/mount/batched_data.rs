@@ -521,6 +521,8 @@ fn without_a_delegation_a_rejected_commit_fails_the_rename_and_its_data_is_saved
         let [from, to] = ["temporary", "result"].map(|it| mount.join(it));
         fs::write(&from, content(1)).unwrap();
         assert!(!to.exists());
+        // The second miss gets a read lease, so that the rename's own lookup needs no response.
+        assert!(!to.exists());
         node(&cluster).freeze();
         let (done, outcome) = mpsc::channel();
         std::thread::spawn(move || done.send(fs::rename(from, to)));
