@@ -318,6 +318,8 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
         Op::Relocate(op) => ops::relocate::relocate(txn, op),
         Op::RestoreInline(op) => ops::restore_inline::restore(txn, op),
         Op::Reap(op) => ops::reap::reap(txn, op),
+        Op::ReapMany(op) => ops::reap::reap_many(txn, op),
+        Op::CloneFiles(op) => ops::clone_files::clone_files(txn, op),
         Op::EraseStep(op) => ops::erase::step(txn, op),
         Op::RemoveTree(op) => ops::remove_tree::begin(txn, op),
         Op::RemoveTreeStep(op) => ops::remove_tree::step(txn, op),

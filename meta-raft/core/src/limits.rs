@@ -104,6 +104,12 @@ pub const EXTENTS_PER_STEP: usize = 300;
 /// Directory entries that one `RemoveTreeStep` removes; an entry is about five records.
 pub const ENTRIES_PER_STEP: usize = 100;
 
+/// Directories that one `RemoveTreeStep` empties from feature version 15 on. Most are small.
+pub const DIRECTORIES_PER_STEP: usize = 25;
+
+/// Inodes that one `ReapMany` or `CloneFiles` examines. So many fit if each has one extent.
+pub const INODES_PER_COMMAND: usize = 128;
+
 /// Directory entries that one `QuotaStep` looks at; each may change an inode, a record of the walk and an enclosed quota.
 pub const QUOTA_ENTRIES_PER_STEP: usize = 200;
 

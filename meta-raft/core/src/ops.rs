@@ -8,6 +8,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod charge;
+pub(crate) mod clone_files;
 pub(crate) mod commit;
 pub(crate) mod copy_range;
 pub(crate) mod create;
