@@ -16,7 +16,7 @@
 //! | 0x18 | block | segment id block: which session may commit ids of it |
 //! | 0x19 | ino | orphan |
 //! | 0x1a | intent, ino | directory that a tree removal still has to empty |
-//! | 0x1b | | reservations of all sessions |
+//! | 0x1b | | history of the limits; below feature version 15 also the reservations of all sessions |
 //! | 0x1b | 0 (one byte) | retention: what the backup and held dumps need |
 //! | 0x1b | 0, 0 | charge of the volume's inline appends |
 //! | 0x1b | 0, ino | charge of a file's inline appends |
@@ -25,6 +25,8 @@
 //! | 0x1c | session, sequence | cached reply |
 //! | 0x1d | kind, id | quota of a directory (kind 1, its inode), a user (2, uid) or a group (3, gid) |
 //! | 0x1e | quota's directory, ino | directory whose entries are still to be charged anew |
+//! | 0x1f | 0, 1, session | reservations of a session |
+//! | 0x1f | 0, 2, kind, id | total reserved under a quota, or in the volume (0, 0) |
 //! | 0x1f | mount | mount: its reserved inode numbers, and its last batch |
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -231,6 +233,18 @@ pub(crate) fn inline_extent(volume: VolumeId, ino: Ino, offset: u64) -> Bytes {
 /// Key of a mount.
 pub fn mount(volume: VolumeId, mount: MountId) -> Bytes {
     numbers(volume, Tag::Mount, [mount.0])
+}
+
+/// Key of a session's reservations. It has the tag of mounts, which dumps of every release leave
+/// out. No mount has the ID 0.
+pub(crate) fn session_reservations(volume: VolumeId, session: SessionId) -> Bytes {
+    numbers(volume, Tag::Mount, [0, 1, session.0])
+}
+
+/// Key of the total that is reserved under a quota, or with `None` in the volume.
+pub(crate) fn reserved_total(volume: VolumeId, quota: Option<(QuotaKind, u64)>) -> Bytes {
+    let (kind, id) = quota.map_or((0, 0), |(kind, id)| (kind as u64, id));
+    numbers(volume, Tag::Mount, [0, 2, kind, id])
 }
 
 /// Key of a cached reply.

@@ -55,7 +55,7 @@ pub use heliofs_proto::limits::{
     CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SAFE_CLOSE, CORE_LEVEL_SMALL_DATA,
 };
 
-/// Reservations of a volume. They share a record of some 30 bytes for each, which commits rewrite.
+/// Reservations of a volume below feature version 15, where they share one record.
 /// A mount that gets none waits in `close`.
 pub const RESERVATIONS_MAX: usize = 1024;
 

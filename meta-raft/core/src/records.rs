@@ -20,6 +20,7 @@ pub(crate) use inline::ChargeRecord;
 pub use inode::{Holder, InodeRecord, SNAPSHOT};
 pub use intent::{EraseRecord, ErasedRange, OrphanRecord, RemoveTreeRecord};
 pub use quota::{QuotaRecord, QuotaState, QuotaWalkRecord};
+pub(crate) use reservation::{Booking, BookingsRecord, ReservedRecord};
 pub use reservation::{NewLimit, Reservation, ReservationsRecord, Scope};
 pub use retention::RetentionRecord;
 pub use segment::{SegmentBlockRecord, SegmentRecord};
