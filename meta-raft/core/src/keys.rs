@@ -22,6 +22,7 @@
 //! | 0x1b | 0, ino | charge of a file's inline appends |
 //! | 0x1b | 0, ino, offset | charge of one inline append |
 //! | 0x1b | session | session |
+//! | 0x1b | `u64::MAX`, kind, … | what sessions hold: see [`crate::claims`] |
 //! | 0x1c | session, sequence | cached reply |
 //! | 0x1d | kind, id | quota of a directory (kind 1, its inode), a user (2, uid) or a group (3, gid) |
 //! | 0x1e | quota's directory, ino | directory whose entries are still to be charged anew |

@@ -13,6 +13,7 @@
 
 pub mod apply;
 pub mod change;
+pub mod claims;
 pub mod codec;
 pub mod digest;
 pub mod inline;
