@@ -108,9 +108,10 @@ impl Charges {
         self.both(ino, inode, delta);
     }
 
-    /// An inode itself, without its extents: 1 comes, -1 goes.
+    /// An inode with its extended attributes, but without its extents: 1 comes, -1 goes.
     pub(crate) fn inode(&mut self, ino: Ino, inode: &InodeRecord, inodes: i64) {
         let delta = Delta {
+            bytes: inodes * inode.xattr_charge() as i64,
             inodes,
             ..Delta::default()
         };
@@ -139,7 +140,7 @@ impl Charges {
     /// The limits of this command disregard a file that it makes an orphan.
     pub(crate) fn replaced(&mut self, ino: Ino, inode: &InodeRecord) {
         let delta = Delta {
-            replaced_bytes: inode.allocated as i64,
+            replaced_bytes: inode.charged_bytes() as i64,
             replaced_inodes: 1,
             ..Delta::default()
         };
@@ -160,7 +161,7 @@ impl Charges {
                 tree: Ino(0),
                 owner: Some((ino, inode.uid, inode.gid)),
                 delta: Delta {
-                    bytes: sign * inode.allocated as i64,
+                    bytes: sign * inode.charged_bytes() as i64,
                     inodes: sign,
                     ..Delta::default()
                 },
@@ -206,6 +207,7 @@ pub(crate) fn settle<V: View>(
                     | Op::Commit(_)
                     | Op::CopyRange(_)
                     | Op::SetAttr(_)
+                    | Op::SetXattr(_)
                     | Op::Rename(_)
                     | Op::Batch(_)
             )

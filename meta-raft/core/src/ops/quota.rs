@@ -291,8 +291,8 @@ fn restamp<V: View>(
     to: Ino,
 ) -> Result<(), Corruption> {
     let from = inode.quota;
-    txn.charges.tree(from, inode.allocated, 1, -1);
-    txn.charges.tree(to, inode.allocated, 1, 1);
+    txn.charges.tree(from, inode.charged_bytes(), 1, -1);
+    txn.charges.tree(to, inode.charged_bytes(), 1, 1);
     if inode.is_directory() && ino != from && ino != to {
         let key = keys::quota(txn.volume, QuotaKind::Directory, ino.0);
         if let Some(mut own) = txn.get::<QuotaRecord>(&key)?

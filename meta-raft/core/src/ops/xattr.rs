@@ -10,7 +10,7 @@ use super::posix_acl::{self, Acl};
 use super::privileges::{CAPABILITY, SETGID};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{XATTR_BYTES_PER_INODE_MAX, XATTRS_PER_INODE_MAX};
+use crate::limits::{CORE_LEVEL_SMALL_DATA, XATTR_BYTES_PER_INODE_MAX, XATTRS_PER_INODE_MAX};
 use crate::records::InodeRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -37,6 +37,7 @@ pub(crate) fn set<V: View>(txn: &mut Txn<V>, op: &v1::SetXattr) -> OpResult {
         check_room(txn, ino, &inode, &op.name, &op.value)?;
         write(txn, ino, &mut inode, &op.name, op.value.clone())?;
     }
+    charge(txn, ino, &mut inode, u64::MAX)?;
     changed(txn, ino, inode)
 }
 
@@ -50,7 +51,34 @@ pub(crate) fn remove<V: View>(txn: &mut Txn<V>, op: &v1::RemoveXattr) -> OpResul
         return Err(FsError::NoAttribute.into());
     }
     erase(txn, ino, &mut inode, &op.name)?;
+    // Attributes from before feature version 15 are not charged, and a removal must not add them.
+    let before = inode.xattr_charge();
+    charge(txn, ino, &mut inode, before)?;
     changed(txn, ino, inode)
+}
+
+/// Charges the inode's quotas for its attributes, up to `bytes_max`. The caller writes the inode.
+fn charge<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    inode: &mut InodeRecord,
+    bytes_max: u64,
+) -> Result<(), Corruption> {
+    if txn.core_level < CORE_LEVEL_SMALL_DATA {
+        return Ok(());
+    }
+    let (from, to) = keys::number_range(txn.volume, Tag::Xattr, ino.0);
+    let mut bytes = 0_u64;
+    for (key, value) in txn.scan(&from, &to, XATTRS_PER_INODE_MAX + 1)? {
+        bytes += (keys::name_of(&key).len() + value.len()) as u64;
+    }
+    let before = inode.xattr_charge();
+    inode.set_xattr_charge(bytes.min(bytes_max));
+    let growth = inode.xattr_charge() as i64 - before as i64;
+    if growth != 0 {
+        txn.charges.bytes(ino, inode, growth);
+    }
+    Ok(())
 }
 
 fn changed<V: View>(txn: &mut Txn<V>, ino: Ino, mut inode: InodeRecord) -> OpResult {

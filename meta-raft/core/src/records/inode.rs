@@ -39,7 +39,7 @@ pub struct InodeRecord {
     pub data_seq: u64,
     /// The directory that holds it; of a file with several names, the last one it was given or looked up by a command.
     pub parent: Ino,
-    /// `AttrFlag` bits.
+    /// `AttrFlag` bits. Bits 23 to 31 count the blocks that its extended attributes are charged.
     pub flags: u32,
     /// Cookie of the next entry (directories).
     pub next_cookie: u64,
@@ -70,7 +70,35 @@ pub struct Holder {
 /// In [`InodeRecord::quota`]: part of a snapshot. No inode has this number.
 pub const SNAPSHOT: Ino = Ino(u64::MAX);
 
+/// The charge is part of the flags so that the tools of every release keep it in a dump, together
+/// with the usage of the quotas.
+const XATTR_BLOCKS_SHIFT: u32 = 23;
+
+/// Only whole blocks are charged, so labels, ETags and ordinary ACLs are free.
+const XATTR_BLOCK_BYTES: u64 = 4096;
+
 impl InodeRecord {
+    /// The `AttrFlag` bits alone.
+    pub(crate) fn attr_flags(&self) -> u32 {
+        self.flags & ((1 << XATTR_BLOCKS_SHIFT) - 1)
+    }
+
+    /// The bytes that quotas are charged for its extended attributes.
+    pub(crate) fn xattr_charge(&self) -> u64 {
+        u64::from(self.flags >> XATTR_BLOCKS_SHIFT) * XATTR_BLOCK_BYTES
+    }
+
+    /// Rounds down to whole blocks.
+    pub(crate) fn set_xattr_charge(&mut self, bytes: u64) {
+        let blocks = (bytes / XATTR_BLOCK_BYTES).min(u64::from(u32::MAX >> XATTR_BLOCKS_SHIFT));
+        self.flags = self.attr_flags() | ((blocks as u32) << XATTR_BLOCKS_SHIFT);
+    }
+
+    /// The bytes that quotas are charged for it.
+    pub(crate) fn charged_bytes(&self) -> u64 {
+        self.allocated + self.xattr_charge()
+    }
+
     /// Whether it is a directory.
     pub fn is_directory(&self) -> bool {
         self.kind == FileKind::Directory
@@ -127,8 +155,8 @@ impl InodeRecord {
             parent: self.parent.0,
             held: self.holder.is_some(),
             flags: match self.is_snapshot() {
-                true => self.flags | v1::AttrFlag::Snapshot as u32,
-                false => self.flags,
+                true => self.attr_flags() | v1::AttrFlag::Snapshot as u32,
+                false => self.attr_flags(),
             },
         }
     }
