@@ -34,6 +34,8 @@ pub(crate) fn logged(command: &mut v1::Command, state: &mut State) -> Hidden {
         }
         (Variant::NoReservation, _) => {
             state.records.remove(&keys::reservations(VOLUME));
+            let (prefix, _) = keys::number_range(VOLUME, Tag::Mount, 0);
+            state.records.retain(|key, _| !key.starts_with(&prefix));
         }
         (Variant::SharedFate, Some(Op::Batch(batch))) if HAS_CONFLICT.load(Ordering::Relaxed) => {
             for change in &mut batch.changes {

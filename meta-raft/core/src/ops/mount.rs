@@ -27,7 +27,9 @@ pub(crate) fn record<V: View>(txn: &mut Txn<V>, id: MountId) -> Result<MountReco
 
 /// Ids are random: those behind a new one are a sample of all.
 fn remove_old<V: View>(txn: &mut Txn<V>, new: MountId) -> Result<(), Corruption> {
-    let (first, end) = keys::tag_range(txn.volume, Tag::Mount);
+    let (_, end) = keys::tag_range(txn.volume, Tag::Mount);
+    // Reservations are stored under mount 0.
+    let first = keys::mount(txn.volume, MountId(1));
     let own = keys::mount(txn.volume, new);
     let mut examined = txn.scan(&own, &end, MOUNTS_EXAMINED_MAX)?;
     examined.extend(txn.scan(&first, &own, MOUNTS_EXAMINED_MAX - examined.len())?);

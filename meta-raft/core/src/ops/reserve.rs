@@ -1,7 +1,6 @@
 //! Grants, uses and ends reservations of space and inodes; see `docs/design/reservations.md`.
-//!
-//! What is reserved under a quota is summed when it is needed. Stored sums would have to follow
-//! every quota that is set, moved or removed.
+
+mod ledger;
 
 use std::collections::BTreeMap;
 
@@ -10,12 +9,13 @@ use heliofs_proto::ids::{Ino, SessionId};
 use heliofs_proto::limits::SCOPE_UNLIMITED;
 use heliofs_proto::v1::{self, QuotaKind, SpaceLimits, command::Op};
 
+pub(crate) use self::ledger::audit;
+use self::ledger::reserved;
 use super::{hold, privileges};
 use crate::change::Corruption;
 use crate::keys;
 use crate::limits::{
     CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SAFE_CLOSE, NEW_LIMITS_MAX, RESERVATIONS_MAX,
-    RESERVATIONS_PER_SESSION_MAX,
 };
 use crate::query::deferring::terms;
 use crate::query::space;
@@ -25,6 +25,16 @@ use crate::view::View;
 
 /// Beyond what it needs, a session gets at most this fraction of what remains free.
 const SPARE_DIVISOR: u64 = 16;
+
+/// Nothing spare is granted once this fraction of a limit's unused part is reserved. So idle and
+/// dead sessions, however many, leave the rest usable, and nothing has to be recalled from them.
+const POOL_DIVISOR: u64 = 32;
+
+/// A session that writes little gets this fraction of the pool, which leaves most of it to others.
+const POOL_SHARES: u64 = 4096;
+
+/// A busy session also gets this multiple of what it needs and holds, so its requests become rare.
+const SPARE_GROWTH: u64 = 16;
 
 /// What can be reserved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,6 +56,15 @@ impl Resource {
     fn scarce_below(self) -> u64 {
         self.pick(4 << 20, 256)
     }
+
+    /// The most that is granted as spare under one limit, to a session that has `in_use`.
+    fn spare_max(self, unused: u64, reserved: u64, in_use: u64) -> u64 {
+        let pool = unused / POOL_DIVISOR;
+        let share = (pool / POOL_SHARES).max(self.pick(4096, 32));
+        let wanted = in_use.saturating_mul(SPARE_GROWTH).saturating_add(share);
+        // Half remains for the next session.
+        wanted.min(pool.saturating_sub(reserved) / 2)
+    }
 }
 
 /// A quota by kind and id, or `None` for the volume.
@@ -60,10 +79,7 @@ fn read<V: View>(txn: &Txn<V>) -> Result<ReservationsRecord, Corruption> {
         .unwrap_or_default())
 }
 
-fn write<V: View>(txn: &mut Txn<V>, mut record: ReservationsRecord) -> Result<(), Corruption> {
-    record
-        .reservations
-        .retain(|it| it.bytes > 0 || it.inodes > 0);
+fn write<V: View>(txn: &mut Txn<V>, record: ReservationsRecord) -> Result<(), Corruption> {
     let key = keys::reservations(txn.volume);
     match record == ReservationsRecord::default() {
         true => txn.remove(key),
@@ -84,11 +100,8 @@ pub(crate) fn reserve<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64
         return Err(FsError::Invalid.into());
     }
     let has_terms = txn.core_level >= CORE_LEVEL_FAST_PATHS;
-    let mut record = read(txn)?;
-    for own in &mut record.reservations {
-        if own.session != txn.session {
-            continue;
-        }
+    let mut all = ledger::own(txn)?;
+    for own in &mut all {
         if own.sequence > sequence {
             return Err(FsError::Stale.into());
         }
@@ -102,7 +115,7 @@ pub(crate) fn reserve<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64
         }
         own.sequence = sequence;
     }
-    write(txn, record)?;
+    ledger::store(txn, txn.session, all)?;
     match op.ino {
         0 => Ok(v1::Reply::default()),
         _ => grant(txn, op, sequence),
@@ -129,13 +142,20 @@ fn grant<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64) -> OpResult
             (granted.bytes, granted.inodes) = (bytes, inodes);
         }
         (Offer::Fits(bytes), Offer::Fits(inodes)) => {
-            let mut record = read(txn)?;
-            if let Some(own) = entry(&mut record.reservations, txn.session, scope) {
+            let mut all = ledger::own(txn)?;
+            if all.iter().all(|it| it.scope != scope) && ledger::admits(txn, all.len())? {
+                all.push(Reservation {
+                    session: txn.session,
+                    scope,
+                    ..Reservation::default()
+                });
+            }
+            if let Some(own) = all.iter_mut().find(|it| it.scope == scope) {
                 own.sequence = sequence;
                 own.bytes = own.bytes.checked_add(bytes).ok_or(FsError::Invalid)?;
                 own.inodes = own.inodes.checked_add(inodes).ok_or(FsError::Invalid)?;
                 (granted.bytes, granted.inodes) = (bytes, inodes);
-                write(txn, record)?;
+                ledger::store(txn, txn.session, all)?;
             }
         }
         (Offer::Full, _) | (_, Offer::Full) => {}
@@ -157,21 +177,6 @@ fn limits_inodes<V: View>(txn: &mut Txn<V>, scope: Scope) -> OpResult<bool> {
         || terms::is_counting(txn.view(), txn.volume, &quotas)?)
 }
 
-/// The session's reservation in a scope. A missing one is added unless there are too many.
-fn entry(all: &mut Vec<Reservation>, session: SessionId, scope: Scope) -> Option<&mut Reservation> {
-    let is_it = |it: &Reservation| (it.session, it.scope) == (session, scope);
-    let own = all.iter().filter(|it| it.session == session).count();
-    if !all.iter().any(is_it) && all.len() < RESERVATIONS_MAX && own < RESERVATIONS_PER_SESSION_MAX
-    {
-        all.push(Reservation {
-            session,
-            scope,
-            ..Reservation::default()
-        });
-    }
-    all.iter_mut().find(|it| is_it(it))
-}
-
 enum Offer {
     Fits(u64),
     /// It would fit without the existing reservations.
@@ -184,7 +189,7 @@ fn offer<V: View>(
     scope: Scope,
     resource: Resource,
     needed: u64,
-    spare: u64,
+    mut spare: u64,
 ) -> OpResult<Offer> {
     let (settings, counters) = (txn.settings()?, txn.counters()?);
     let volume = QuotaRecord {
@@ -196,8 +201,12 @@ fn offer<V: View>(
     };
     let mut limits = quotas_of(txn, scope)?;
     limits.insert(None, volume);
-    let record = read(txn)?;
+    let own = ledger::own(txn)?.into_iter().find(|it| it.scope == scope);
+    let held = own.map_or(0, |it| resource.pick(it.bytes, it.inodes));
     let mut free = u64::MAX;
+    if ledger::has_totals(txn) {
+        free = ledger::RESERVED_MAX.saturating_sub(reserved(txn, None, resource)?);
+    }
     for (limit, it) in limits {
         let max = resource.pick(it.bytes_max, it.inodes_max);
         if max == 0 {
@@ -207,7 +216,11 @@ fn offer<V: View>(
         if unused < needed {
             return Ok(Offer::Full);
         }
-        free = free.min(unused.saturating_sub(reserved(txn, &record, limit, resource)?));
+        let taken = reserved(txn, limit, resource)?;
+        free = free.min(unused.saturating_sub(taken));
+        if ledger::has_totals(txn) {
+            spare = spare.min(resource.spare_max(unused, taken, held.saturating_add(needed)));
+        }
     }
     Ok(match free.checked_sub(needed) {
         None => Offer::Contended,
@@ -240,23 +253,6 @@ fn quotas_of<V: View>(
     Ok(quotas)
 }
 
-/// How much is reserved under a limit.
-fn reserved<V: View>(
-    txn: &Txn<V>,
-    record: &ReservationsRecord,
-    limit: Limit,
-    resource: Resource,
-) -> Result<u64, Corruption> {
-    let mut sum = 0_u64;
-    for it in &record.reservations {
-        let amount = resource.pick(it.bytes, it.inodes);
-        if amount > 0 && (limit.is_none() || quotas_of(txn, it.scope)?.contains_key(&limit)) {
-            sum = sum.saturating_add(amount);
-        }
-    }
-    Ok(sum)
-}
-
 /// Whether `used` and the reservations together exceed `max`, where 0 means unlimited.
 pub(crate) fn exceeds<V: View>(
     txn: &Txn<V>,
@@ -271,10 +267,8 @@ pub(crate) fn exceeds<V: View>(
     let Some(free) = max.checked_sub(used) else {
         return Ok(true);
     };
-    let record = read(txn)?;
-    // The volume's total needs no further reads, and usually decides.
-    Ok(reserved(txn, &record, None, resource)? > free
-        && reserved(txn, &record, limit, resource)? > free)
+    // The volume's total needs no quota records, and usually decides.
+    Ok(reserved(txn, None, resource)? > free && reserved(txn, limit, resource)? > free)
 }
 
 /// Takes up to `amount` from the session's reservation in `scope`. No limit applies to the amount
@@ -288,20 +282,19 @@ pub(crate) fn draw<V: View>(
     let Some(scope) = scope.filter(|_| amount > 0) else {
         return Ok(0);
     };
-    let mut record = read(txn)?;
     if scope == SCOPE_UNLIMITED {
         let number = txn.session.0 & u64::from(u32::MAX);
-        let is_exempt = resource == Resource::Bytes && number < record.unlimited_below;
+        let is_exempt = resource == Resource::Bytes && number < read(txn)?.unlimited_below;
         return Ok(if is_exempt { amount } else { 0 });
     }
-    let mut all = record.reservations.iter_mut();
-    let Some(own) = all.find(|it| it.session == txn.session && it.scope.id() == scope) else {
+    let mut all = ledger::own(txn)?;
+    let Some(own) = all.iter_mut().find(|it| it.scope.id() == scope) else {
         return Ok(0);
     };
     let left = resource.pick(&mut own.bytes, &mut own.inodes);
     let drawn = amount.min(*left);
     *left -= drawn;
-    write(txn, record)?;
+    ledger::store(txn, txn.session, all)?;
     Ok(drawn)
 }
 
@@ -393,12 +386,7 @@ fn inodes_max<V: View>(txn: &Txn<V>, limit: Limit) -> OpResult<u64> {
 
 /// Ends the reservations of a session.
 pub(crate) fn end<V: View>(txn: &mut Txn<V>, session: SessionId) -> Result<(), Corruption> {
-    let mut record = read(txn)?;
-    if record.reservations.is_empty() {
-        return Ok(());
-    }
-    record.reservations.retain(|it| it.session != session);
-    write(txn, record)
+    ledger::store(txn, session, Vec::new())
 }
 
 /// Runs a command that changes the settings or the quota `limit`. If it sets the volume's first limit, this

@@ -7,7 +7,7 @@ use heliofs_proto::limits::SCOPE_VOLUME;
 use super::Record;
 use crate::change::Corruption;
 use crate::codec::{Reader, Writer};
-use crate::limits::{NEW_LIMITS_MAX, RESERVATIONS_MAX};
+use crate::limits::{NEW_LIMITS_MAX, RESERVATIONS_MAX, RESERVATIONS_PER_SESSION_MAX};
 
 /// The limits that apply to an inode, besides those of the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -63,6 +63,94 @@ pub struct Reservation {
     pub inodes: u64,
 }
 
+impl Reservation {
+    fn write(&self, w: &mut Writer) {
+        w.varint(self.session.0).varint(self.sequence);
+        self.scope.write(w);
+        w.varint(self.bytes).varint(self.inodes);
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<Self, Corruption> {
+        Ok(Self {
+            session: SessionId(r.varint()?),
+            sequence: r.varint()?,
+            scope: Scope::read(r)?,
+            bytes: r.varint()?,
+            inodes: r.varint()?,
+        })
+    }
+}
+
+/// A reservation that is included in the totals of the volume, its owner and some directories.
+#[derive(Debug)]
+pub(crate) struct Booking {
+    pub(crate) reservation: Reservation,
+    /// The directory quotas of its scope when it was last written.
+    pub(crate) directories: Vec<Ino>,
+}
+
+/// The reservations of one session. A session without any has no record.
+#[derive(Debug, Default)]
+pub(crate) struct BookingsRecord(pub(crate) Vec<Booking>);
+
+impl Record for BookingsRecord {
+    fn encode(&self) -> Bytes {
+        let mut w = Writer::record(1);
+        w.varint(self.0.len() as u64);
+        for booking in &self.0 {
+            booking.reservation.write(&mut w);
+            w.varint(booking.directories.len() as u64);
+            for directory in &booking.directories {
+                w.varint(directory.0);
+            }
+        }
+        w.finish()
+    }
+
+    fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
+        let mut r = Reader::record(key, value, 1)?;
+        let count = r.varint()?;
+        if count == 0 || count > RESERVATIONS_PER_SESSION_MAX as u64 {
+            return Err(r.corrupt("number of reservations"));
+        }
+        let mut bookings = Vec::new();
+        for _ in 0..count {
+            let (reservation, mut directories) = (Reservation::read(&mut r)?, Vec::new());
+            for _ in 0..r.varint()? {
+                directories.push(Ino(r.varint()?));
+            }
+            bookings.push(Booking {
+                reservation,
+                directories,
+            });
+        }
+        r.end()?;
+        Ok(Self(bookings))
+    }
+}
+
+/// The sum of the bookings under one limit. A sum of zero has no record.
+#[derive(Debug, Default)]
+pub(crate) struct ReservedRecord {
+    pub(crate) bytes: u64,
+    pub(crate) inodes: u64,
+}
+
+impl Record for ReservedRecord {
+    fn encode(&self) -> Bytes {
+        let mut w = Writer::record(1);
+        w.varint(self.bytes).varint(self.inodes);
+        w.finish()
+    }
+
+    fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
+        let mut r = Reader::record(key, value, 1)?;
+        let (bytes, inodes) = (r.varint()?, r.varint()?);
+        r.end()?;
+        Ok(Self { bytes, inodes })
+    }
+}
+
 /// An inode limit that mounts did not know of when they got lower inode numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewLimit {
@@ -74,7 +162,7 @@ pub struct NewLimit {
     pub inos_below: u64,
 }
 
-/// All reservations of a volume. Only mounts that are writing under a limit have any.
+/// The history of a volume's limits, and the reservations from before feature version 15.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ReservationsRecord {
     /// Sessions with lower numbers have seen the volume without limits, so they may have
@@ -95,9 +183,7 @@ impl Record for ReservationsRecord {
         w.varint(self.unlimited_below)
             .varint(self.reservations.len() as u64);
         for it in &self.reservations {
-            w.varint(it.session.0).varint(it.sequence);
-            it.scope.write(&mut w);
-            w.varint(it.bytes).varint(it.inodes);
+            it.write(&mut w);
         }
         if has_terms {
             w.varint(self.terms_version)
@@ -118,15 +204,7 @@ impl Record for ReservationsRecord {
         if count > RESERVATIONS_MAX as u64 {
             return Err(r.corrupt("number of reservations"));
         }
-        let read = |_| {
-            Ok(Reservation {
-                session: SessionId(r.varint()?),
-                sequence: r.varint()?,
-                scope: Scope::read(&mut r)?,
-                bytes: r.varint()?,
-                inodes: r.varint()?,
-            })
-        };
+        let read = |_| Reservation::read(&mut r);
         let reservations = (0..count).map(read).collect::<Result<_, Corruption>>()?;
         let (terms_version, count) = match version {
             1 => (0, 0),

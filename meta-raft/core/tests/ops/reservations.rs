@@ -1,6 +1,8 @@
 //! Reserved space and inodes belong to their session, whatever happens to the limits.
 
-use heliofs_proto::limits::{CORE_LEVEL_SAFE_CLOSE, SCOPE_UNLIMITED};
+mod fleet;
+
+use heliofs_proto::limits::{CORE_LEVEL_SAFE_CLOSE, CORE_LEVEL_SMALL_DATA, SCOPE_UNLIMITED};
 use heliofs_proto::v1::QuotaKind;
 use meta_core::{keys, query};
 use proptest::prelude::*;
@@ -14,6 +16,7 @@ struct Place {
     files: [u64; 2],
     team: u64,
     sequence: u64,
+    level: u32,
 }
 
 /// `Unspecified` stands for the volume's own limits.
@@ -33,6 +36,10 @@ fn full(kind: QuotaKind) -> FsError {
 
 impl Place {
     fn new() -> Self {
+        Self::at(CORE_LEVEL_SAFE_CLOSE)
+    }
+
+    fn at(level: u32) -> Self {
         let mut volume = Volume::new();
         let team = ino(&volume.run(mkdir(ROOT, "team")).unwrap());
         let mut place = Self {
@@ -41,9 +48,22 @@ impl Place {
             volume,
             team,
             sequence: 0,
+            level,
         };
         place.limit(QuotaKind::Unspecified, 0, 0);
         place
+    }
+
+    fn upgrade(&mut self) {
+        let old = query::settings(&self.volume.records, VOLUME)
+            .unwrap()
+            .unwrap();
+        self.level = CORE_LEVEL_SMALL_DATA;
+        self.limit(
+            QuotaKind::Unspecified,
+            old.capacity_bytes_max,
+            old.inodes_max,
+        );
     }
 
     fn limit(&mut self, kind: QuotaKind, bytes: u64, inodes: u64) {
@@ -56,7 +76,7 @@ impl Place {
             return self.quota(kind, id, bytes, inodes);
         }
         let settings = Some(v1::VolumeSettings {
-            core_level: CORE_LEVEL_SAFE_CLOSE,
+            core_level: self.level,
             capacity_bytes_max: bytes,
             inodes_max: inodes,
             ..Default::default()
@@ -148,10 +168,14 @@ proptest! {
     fn reservations_follow_the_reference(
         kind in prop::sample::select(&KINDS[..]),
         steps in prop::collection::vec((0..10, 0..2_usize, 1..300_u64, 0..400_u64), 1..40),
+        upgrade_at in 0..20_usize,
     ) {
         let (mut place, mut max, mut used, mut reserved) = (Place::new(), 1000_u64, 0, [0; 2]);
         place.limit(kind, max, 0);
-        for (step, who, bytes, keep) in steps {
+        for (index, (step, who, bytes, keep)) in steps.into_iter().enumerate() {
+            if index == upgrade_at {
+                place.upgrade();
+            }
             match step {
                 0 => {
                     max = bytes * 10;

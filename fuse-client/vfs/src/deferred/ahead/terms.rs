@@ -228,6 +228,11 @@ impl State {
         if request.version != self.limits.volume.version {
             return;
         }
+        let held: u64 = request.op.keep.iter().map(|kept| kept.inodes).sum();
+        if !granted.unlimited && granted.inodes < held {
+            // Queued creates count against what the cluster can spare for the next request.
+            self.queue.hurry();
+        }
         let inodes = match granted.inodes {
             _ if granted.unlimited => Inodes::Unlimited,
             0 => Inodes::Denied { until },

@@ -85,6 +85,7 @@ fn name(key: &bytes::Bytes) -> String {
         Tag::Session if keys::number(key, 0).is_none() => "reservations".to_owned(),
         Tag::Session if number(0) == 0 => format!("inline appends of inode {}", number(1)),
         Tag::Session => format!("session {:016x}", number(0)),
+        Tag::Mount if number(0) == 0 => "reservations".to_owned(),
         Tag::Mount => format!("mount {:016x}", number(0)),
         Tag::Reply => format!("reply {} of session {:016x}", number(1), number(0)),
         Tag::Quota => format!("quota {}/{}", number(0), number(1)),
