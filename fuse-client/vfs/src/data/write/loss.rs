@@ -59,7 +59,11 @@ impl LossLog {
     pub(crate) fn report_loss(self: &Arc<Self>, inode: &Inode, state: &InodeState, cause: Cause) {
         let mut parts = Vec::new();
         let is_in_memory_only = state.pieces.has_unsafe() || state.records.is_empty();
-        if is_in_memory_only && self.cx.options.staging.is_some() {
+        // Its writer gets ENOSPC or EDQUOT, and a copy of each attempt would let it fill this disk
+        // instead. Mapped pages have no writer who could be told.
+        let is_reported =
+            inode.is_rejected(state) && state.writer.is_some() && state.records.is_empty();
+        if is_in_memory_only && !is_reported && self.cx.options.staging.is_some() {
             state.pieces.visit(0..state.pieces.end(), |offset, seen| {
                 if let Seen::Bytes(bytes) = seen {
                     parts.push((offset, Bytes::copy_from_slice(bytes)));
