@@ -429,3 +429,32 @@ fn an_open_file_survives_a_new_plugin_and_a_new_token_and_a_dead_mount_is_replac
     node.unpublish(VOLUME, &target).unwrap();
     assert!(node.list("state/mounts").is_empty());
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_claim_limits_inodes_and_its_failed_writes_leave_no_copy_on_the_node() {
+    need_root_and_fuse();
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &[]);
+    let (controller, node) = (Controller::start(), Node::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    let claim = controller.create(creation("claim", MIB, &admin)).unwrap();
+    let id = &claim.volume_id;
+    let pod = node.publish(node.publication(id, "a", &admin)).unwrap();
+    assert_eq!(statvfs(&pod).unwrap().files(), 4096);
+    let error = write_synced(&pod.join("output"), 2 * MIB).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::QuotaExceeded);
+    node.unpublish(id, &pod).unwrap();
+    let mut pending = node.list("cache");
+    while let Some(path) = pending.pop() {
+        assert!(!path.parent().unwrap().ends_with("conflicts"), "{path:?}");
+        if path.is_dir() {
+            pending.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
+        }
+    }
+
+    controller.expand(id, range(32 * MIB, 0), &admin).unwrap();
+    let pod = node.publish(node.publication(id, "b", &admin)).unwrap();
+    assert_eq!(statvfs(&pod).unwrap().files(), 8192);
+    node.unpublish(id, &pod).unwrap();
+}

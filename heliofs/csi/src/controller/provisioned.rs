@@ -56,6 +56,22 @@ impl Capacity {
     }
 }
 
+/// The limits of a volume. 0 means none.
+#[derive(Clone, Copy)]
+struct Limits {
+    bytes: u64,
+    inodes: u64,
+}
+
+impl Limits {
+    /// Empty files take space on the metadata disks, which all claims share. A claim holds as many
+    /// files as a disk of its size has blocks of 4 KiB, and a tiny one still holds a few thousand.
+    fn of(bytes: u64) -> Self {
+        let inodes = (bytes / 4096).max(4096);
+        Self { bytes, inodes }
+    }
+}
+
 /// The marked directory around a volume.
 struct Outer {
     parent: u64,
@@ -88,14 +104,17 @@ pub(super) async fn create(
         if marker(backend, ino).await? != Some(wanted) {
             return Err(differs("origin"));
         }
-        let quota = quota(backend, ino).await?;
+        let quota = quota(backend, ino).await?.bytes_max;
         return capacity
             .accepts(quota)
             .then_some(quota)
             .ok_or_else(|| differs("capacity"));
     }
+    let mut limits = Limits::of(capacity.quota());
     if let Some(source) = source {
-        let needed = quota(backend, require(backend, source).await?.ino).await?;
+        let original = quota(backend, require(backend, source).await?.ino).await?;
+        limits.inodes = inherited_inodes(limits, &original);
+        let needed = original.bytes_max;
         if capacity.quota() != 0 && capacity.quota() < needed {
             return Err(Status::out_of_range(format!(
                 "a clone of {source} needs a capacity of at least {needed} bytes"
@@ -103,7 +122,7 @@ pub(super) async fn create(
         }
     }
     let outer = prepare(backend, id, &wanted).await?;
-    let filled = fill(backend, &outer, id, capacity.quota(), source).await;
+    let filled = fill(backend, &outer, id, limits, source).await;
     // Kubernetes does not delete a volume whose creation has failed for good.
     if filled
         .as_ref()
@@ -113,6 +132,15 @@ pub(super) async fn create(
         remove(backend, &outer).await?;
     }
     filled.map(|()| capacity.quota())
+}
+
+/// The inode limit of a clone or an expanded volume. It is never tighter than the original's,
+/// which an administrator may have raised, and which earlier releases did not set.
+fn inherited_inodes(limits: Limits, original: &v1::Quota) -> u64 {
+    match original.inodes_max {
+        0 => 0,
+        inodes => inodes.max(limits.inodes),
+    }
 }
 
 /// Creates the outer directory and its ancestors, and marks it.
@@ -161,11 +189,11 @@ async fn fill(
     backend: &Backend,
     outer: &Outer,
     id: &VolumeId,
-    quota: u64,
+    limits: Limits,
     source: Option<&VolumeId>,
 ) -> Outcome {
-    if quota != 0 {
-        set_quota(backend, outer.ino, quota).await?;
+    if limits.bytes != 0 {
+        set_quota(backend, outer.ino, limits).await?;
     }
     let Some(source) = source else {
         // A pod may run as any user, and only the pods of this claim can reach the directory.
@@ -210,7 +238,7 @@ pub(super) async fn delete(backend: &Backend, id: &VolumeId) -> Outcome {
 }
 
 async fn remove(backend: &Backend, outer: &Outer) -> Outcome {
-    let has_quota = quota(backend, outer.ino).await? != 0;
+    let has_quota = quota(backend, outer.ino).await?.bytes_max != 0;
     let remove = Op::RemoveTree(v1::RemoveTree {
         parent: outer.parent,
         name: outer.name.clone(),
@@ -234,19 +262,21 @@ async fn remove(backend: &Backend, outer: &Outer) -> Outcome {
 pub(super) async fn expand(backend: &Backend, id: &VolumeId, capacity: Capacity) -> Outcome<u64> {
     backend.require_writable("expand a volume")?;
     let outer = require(backend, id).await?;
-    match quota(backend, outer.ino).await? {
+    let original = quota(backend, outer.ino).await?;
+    let mut limits = match original.bytes_max {
         // It was created without a capacity, or restored from the trash.
-        0 => set_quota(backend, outer.ino, capacity.quota())
-            .await
-            .map(|()| capacity.quota()),
-        quota if capacity.accepts(quota) => Ok(quota),
-        quota if quota > capacity.min => Err(Status::out_of_range(format!(
-            "{id} has a capacity of {quota} bytes, and cannot shrink"
-        ))),
-        _ => set_quota(backend, outer.ino, capacity.min)
-            .await
-            .map(|()| capacity.min),
-    }
+        0 => Limits::of(capacity.quota()),
+        quota if capacity.accepts(quota) => return Ok(quota),
+        quota if quota > capacity.min => {
+            return Err(Status::out_of_range(format!(
+                "{id} has a capacity of {quota} bytes, and cannot shrink"
+            )));
+        }
+        _ => Limits::of(capacity.min),
+    };
+    limits.inodes = inherited_inodes(limits, &original);
+    set_quota(backend, outer.ino, limits).await?;
+    Ok(limits.bytes)
 }
 
 fn not_provisioned(id: &VolumeId) -> Status {
@@ -314,8 +344,8 @@ async fn make_directory(
     made.ok_or_else(|| Status::unavailable(format!("`{name}` was removed at the same time")))
 }
 
-/// The directory's own limit in bytes. 0 means none.
-async fn quota(backend: &Backend, ino: u64) -> Outcome<u64> {
+/// The directory's own quota. Its limits are 0 if it has none.
+async fn quota(backend: &Backend, ino: u64) -> Outcome<v1::Quota> {
     let ask = Ask::ListQuotas(v1::ListQuotas {
         after_kind: QuotaKind::Directory.into(),
         after_id: ino - 1,
@@ -324,16 +354,16 @@ async fn quota(backend: &Backend, ino: u64) -> Outcome<u64> {
     let Answer::Quotas(page) = backend.session.maintain(ask).await.map_err(status)? else {
         return Err(Status::internal("the cluster sent an unexpected response"));
     };
-    let own = |it: &&v1::Quota| (it.kind(), it.id) == (QuotaKind::Directory, ino) && !it.removed;
-    Ok(page.quotas.iter().find(own).map_or(0, |it| it.bytes_max))
+    let own = |it: &v1::Quota| (it.kind(), it.id) == (QuotaKind::Directory, ino) && !it.removed;
+    Ok(page.quotas.into_iter().find(own).unwrap_or_default())
 }
 
-async fn set_quota(backend: &Backend, ino: u64, bytes: u64) -> Outcome {
+async fn set_quota(backend: &Backend, ino: u64, limits: Limits) -> Outcome {
     let set = Op::QuotaSet(v1::QuotaSet {
         kind: QuotaKind::Directory.into(),
         id: ino,
-        bytes_max: Some(bytes),
-        inodes_max: None,
+        bytes_max: Some(limits.bytes),
+        inodes_max: Some(limits.inodes),
     });
     backend
         .change(set)
