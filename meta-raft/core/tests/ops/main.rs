@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod bounds;
+mod bulk;
 mod enclosure;
 mod exactly_once;
 mod holds;
