@@ -1,5 +1,7 @@
 //! Clones share data, keep everything about files, and live on by themselves.
 
+mod changing;
+
 use crate::support;
 
 use std::fs;

@@ -182,6 +182,12 @@ impl<V: View> Overlay<V> {
         );
     }
 
+    /// Removes a record that has this `value` in the overlay: saves the read.
+    pub(crate) fn remove_scanned(&mut self, key: Bytes, value: Bytes) {
+        let (old, new) = (Some(value), None);
+        self.changes.entry(key).or_insert(Slot { old, new }).new = None;
+    }
+
     /// Records that were set so far.
     pub fn changed(&self) -> usize {
         self.changes.len()

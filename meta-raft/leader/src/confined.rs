@@ -543,6 +543,10 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         Op::Commit(op) => op.files.iter_mut().map(|file| &mut file.ino).collect(),
         Op::Fallocate(op) => vec![&mut op.ino],
         Op::CopyRange(op) => vec![&mut op.source, &mut op.target],
+        Op::CloneFiles(op) => {
+            let sources = op.files.iter_mut().map(|file| &mut file.source);
+            sources.chain([&mut op.parent]).collect()
+        }
         Op::RemoveTree(op) => vec![&mut op.parent],
         Op::Relocate(op) if op.moves.is_empty() && !op.inline.is_empty() => {
             op.inline.iter_mut().map(|each| &mut each.ino).collect()
@@ -562,6 +566,7 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         | Op::SessionBegin(_)
         | Op::SessionEnd(_)
         | Op::Reap(_)
+        | Op::ReapMany(_)
         | Op::EraseStep(_)
         | Op::RestoreInline(_)
         | Op::RemoveTreeStep(_)

@@ -1,7 +1,7 @@
 //! Which orphans are worth a look by the reaper. Pure: no clock, no I/O.
 //!
 //! Orphans are named as they come into being, so that the reaper need not search the records, where those that it removed lately
-//! are still in the way. What is not named here (orphans of earlier terms, of tree removals, beyond the bounds) is found by a
+//! are still in the way. What is not named here (orphans of earlier terms, beyond the bounds) is found by a
 //! search from the first record to the last.
 
 use std::collections::{BTreeSet, HashSet};

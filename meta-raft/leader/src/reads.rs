@@ -265,6 +265,8 @@ pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
             | Op::InosReserve(_)
             | Op::Relocate(_)
             | Op::Reap(_)
+            | Op::ReapMany(_)
+            | Op::CloneFiles(_)
             | Op::EraseStep(_)
             | Op::RestoreInline(_)
             | Op::RemoveTreeStep(_)
@@ -329,6 +331,7 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::SessionBegin(_)
         | Op::SessionEnd(_)
         | Op::Reap(_)
+        | Op::ReapMany(_)
         | Op::EraseStep(_)
         | Op::RestoreInline(_)
         | Op::RemoveTreeStep(_)
@@ -352,6 +355,7 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::Commit(_)
         | Op::Fallocate(_)
         | Op::CopyRange(_)
+        | Op::CloneFiles(_)
         | Op::Relocate(_)
         | Op::QuotaSet(_)
         | Op::QuotaRemove(_)
@@ -384,6 +388,7 @@ mod tests {
             Op::SessionBegin(Default::default()),
             Op::SessionEnd(Default::default()),
             Op::Reap(Default::default()),
+            Op::ReapMany(Default::default()),
             Op::EraseStep(Default::default()),
             Op::RestoreInline(Default::default()),
             Op::RemoveTreeStep(Default::default()),

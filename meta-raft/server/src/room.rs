@@ -109,7 +109,14 @@ pub(crate) fn grows(command: &v1::Command) -> bool {
         Some(Op::Put(put)) => !put.remove,
         op => matches!(
             op,
-            Some(Op::Create(_) | Op::Link(_) | Op::SetXattr(_) | Op::Commit(_) | Op::CopyRange(_))
+            Some(
+                Op::Create(_)
+                    | Op::Link(_)
+                    | Op::SetXattr(_)
+                    | Op::Commit(_)
+                    | Op::CopyRange(_)
+                    | Op::CloneFiles(_)
+            )
         ),
     }
 }

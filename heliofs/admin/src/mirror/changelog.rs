@@ -43,6 +43,7 @@ pub fn user(command: &v1::Command) -> Option<u32> {
         | Op::RemoveXattr(_)
         | Op::Fallocate(_)
         | Op::CopyRange(_)
+        | Op::CloneFiles(_)
         | Op::RemoveTree(_) => return caller(),
         _ => return None,
     };
@@ -239,6 +240,15 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
             ("yield", json!({ "inodes": inodes }))
         }
         Op::Reap(op) => ("reap", json!({ "inode": op.ino })),
+        Op::ReapMany(op) => ("reap-many", json!({ "inodes": op.inos })),
+        Op::CloneFiles(op) => {
+            let file = |it: &v1::ClonedFile| json!({ "source": it.source, "name": name(&it.name) });
+            let files: Vec<Value> = op.files.iter().map(file).collect();
+            (
+                "clone-files",
+                json!({ "parent": op.parent, "files": files }),
+            )
+        }
         Op::RestoreInline(op) => ("restore-inline", json!({ "extents": op.extents.len() })),
         Op::EraseStep(op) => ("erase-step", json!({ "inode": op.ino })),
         Op::RemoveTree(op) => (

@@ -4,6 +4,7 @@
 //! changed in the source meanwhile may be copied in its old or its new form, file by file.
 
 pub(crate) mod cloner;
+mod walk;
 
 use std::path::Path;
 

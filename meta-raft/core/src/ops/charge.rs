@@ -206,6 +206,7 @@ pub(crate) fn settle<V: View>(
                     | Op::Put(_)
                     | Op::Commit(_)
                     | Op::CopyRange(_)
+                    | Op::CloneFiles(_)
                     | Op::SetAttr(_)
                     | Op::SetXattr(_)
                     | Op::Rename(_)

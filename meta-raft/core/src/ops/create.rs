@@ -227,7 +227,7 @@ pub(crate) fn plain_directory<V: View>(
     Ok(ino)
 }
 
-fn new_ino<V: View>(txn: &mut Txn<V>, is_exempt: bool) -> OpResult<Ino> {
+pub(super) fn new_ino<V: View>(txn: &mut Txn<V>, is_exempt: bool) -> OpResult<Ino> {
     count_inode(txn, is_exempt)?;
     let epoch = txn.epoch();
     let counters = txn.counters()?;

@@ -6,7 +6,7 @@ use heliofs_proto::v1;
 use super::{dir, trash, upload};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::ENTRIES_PER_STEP;
+use crate::limits::{CORE_LEVEL_SMALL_DATA, DIRECTORIES_PER_STEP, ENTRIES_PER_STEP};
 use crate::records::{CookieRecord, InodeRecord, Record, RemoveTreeRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -64,20 +64,48 @@ fn detach<V: View>(
     )
 }
 
-/// Removes up to [`ENTRIES_PER_STEP`] entries of one directory of the intent; `done` if the intent has no directory left (or is
-/// unknown).
+/// Removes up to [`ENTRIES_PER_STEP`] entries of the intent's first directories, and lists the new
+/// `orphans`; `done` if the intent has no directory left (or is unknown).
 pub(crate) fn step<V: View>(txn: &mut Txn<V>, op: &v1::RemoveTreeStep) -> OpResult {
-    let volume = txn.volume;
-    let (from, to) = keys::number_range(volume, Tag::RemoveTree, op.intent);
-    let mut reply = v1::Reply::default();
-    let Some((pending, _)) = txn.scan(&from, &to, 1)?.pop() else {
-        reply.done = true;
-        return Ok(reply);
+    let (from, to) = keys::number_range(txn.volume, Tag::RemoveTree, op.intent);
+    let directories = if txn.core_level >= CORE_LEVEL_SMALL_DATA {
+        DIRECTORIES_PER_STEP
+    } else {
+        1
     };
-    let ino = number(&pending)?;
+    // One more than is emptied, to know whether it is the last step.
+    let pending = txn.scan(&from, &to, directories + 1)?;
+    let mut reply = v1::Reply {
+        done: true,
+        ..v1::Reply::default()
+    };
+    let mut room = ENTRIES_PER_STEP;
+    for (index, (key, _)) in pending.iter().enumerate() {
+        if index == directories || room == 0 {
+            reply.done = false;
+            break;
+        }
+        room -= empty(txn, op.intent, number(key)?, room, &mut reply)?;
+    }
+    reply.orphans.sort_unstable();
+    Ok(reply)
+}
+
+/// Removes up to `room` entries of a directory, and returns their number. It clears the reply's
+/// `done` if it leaves work behind.
+fn empty<V: View>(
+    txn: &mut Txn<V>,
+    intent: u64,
+    ino: Ino,
+    room: usize,
+    reply: &mut v1::Reply,
+) -> OpResult<usize> {
+    let volume = txn.volume;
     let mut dir = txn.named_inode(ino)?;
     let (first, last) = keys::number_range(volume, Tag::Cookie, ino.0);
-    for (key, value) in txn.scan(&first, &last, ENTRIES_PER_STEP)? {
+    let page = txn.scan(&first, &last, room)?;
+    let removed = page.len();
+    for (key, value) in page {
         let by_cookie = CookieRecord::decode(&key, &value)?;
         // Links to a directory are not counted here: the directory has none itself.
         dir.size = dir.size.saturating_sub(by_cookie.name.len() as u64);
@@ -86,23 +114,26 @@ pub(crate) fn step<V: View>(txn: &mut Txn<V>, op: &v1::RemoveTreeStep) -> OpResu
         if named.is_some_and(|entry| Some(entry.cookie) == keys::number(&key, 1)) {
             txn.remove(keys::name(volume, ino, &by_cookie.name))?;
         }
-        txn.remove(key)?;
+        txn.remove_scanned(key, value);
         txn.touch_entry(ino, by_cookie.name);
         let mut child = txn.named_inode(by_cookie.ino)?;
         if child.is_directory() && child.size > 0 {
-            detach(txn, op.intent, by_cookie.ino, &mut child)?;
-        } else {
-            dir::lose_name(txn, by_cookie.ino, &mut child)?;
+            detach(txn, intent, by_cookie.ino, &mut child)?;
+            reply.done = false;
+        } else if dir::lose_name(txn, by_cookie.ino, &mut child)? {
+            reply.orphans.push(by_cookie.ino.0);
         }
     }
     if dir.size == 0 {
-        txn.remove(pending)?;
+        txn.remove(keys::remove_tree(volume, intent, ino))?;
         dir::orphan(txn, ino, &mut dir)?;
+        reply.orphans.push(ino.0);
+    } else {
+        reply.done = false;
     }
     dir::changed(txn, &mut dir);
     txn.put_inode(ino, &dir)?;
-    reply.done = txn.scan(&from, &to, 1)?.is_empty();
-    Ok(reply)
+    Ok(removed)
 }
 
 fn number(pending: &[u8]) -> Result<Ino, Corruption> {

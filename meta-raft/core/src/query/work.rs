@@ -80,11 +80,17 @@ pub fn quota_walks(view: &impl View, volume: VolumeId) -> Result<Vec<Ino>, Corru
             walks.push(Ino(key_number(&key, 0)?));
         }
     }
-    if matches!(
-        quotas.accounting,
-        Accounting::Counting | Accounting::Clearing
-    ) {
+    if counts_owners(view, volume)? {
         walks.push(Ino(0));
     }
     Ok(walks)
+}
+
+/// Whether the usage of users and groups is being counted or forgotten.
+pub fn counts_owners(view: &impl View, volume: VolumeId) -> Result<bool, Corruption> {
+    let accounting = super::counters(view, volume)?.quotas.accounting;
+    Ok(matches!(
+        accounting,
+        Accounting::Counting | Accounting::Clearing
+    ))
 }

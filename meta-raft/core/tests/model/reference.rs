@@ -227,6 +227,7 @@ impl Reference {
             Op::Put(_) => unreachable!("it is made of others, and has tests of its own"),
             Op::Reserve(_) => unreachable!("`ops/reservations.rs` has the reference for it"),
             Op::RestoreInline(_) => unreachable!("it changes no content, and has its own tests"),
+            Op::ReapMany(_) | Op::CloneFiles(_) => unreachable!("they have their own tests"),
             Op::Retain(_) => unreachable!("it changes no file, and has its own tests"),
         }
     }
@@ -606,18 +607,19 @@ impl Reference {
             return Ok(());
         };
         let time = self.time;
-        // Scripts make no directory with more entries than one step removes.
-        let ino = pending.pop_first().expect("an intent that is not done");
-        let dir = self.node(ino)?;
-        let entries = std::mem::take(&mut dir.entries);
-        (dir.orphan, dir.mtime, dir.ctime) = (true, time, time);
-        for child in entries.into_values() {
-            let node = self.node(child)?;
-            if node.entries.is_empty() {
-                self.lose_name(child);
-            } else {
-                (node.nlink, node.ctime) = (0, time);
-                pending.insert(child);
+        // Scripts make no level of a tree with more than one step removes.
+        for ino in std::mem::take(&mut pending) {
+            let dir = self.node(ino)?;
+            let entries = std::mem::take(&mut dir.entries);
+            (dir.orphan, dir.mtime, dir.ctime) = (true, time, time);
+            for child in entries.into_values() {
+                let node = self.node(child)?;
+                if node.entries.is_empty() {
+                    self.lose_name(child);
+                } else {
+                    (node.nlink, node.ctime) = (0, time);
+                    pending.insert(child);
+                }
             }
         }
         assert_eq!(reply.done, pending.is_empty());

@@ -18,22 +18,22 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Runs until dropped.
 pub(super) async fn run(ctx: Context) {
     loop {
+        let (began, mut round) = (Instant::now(), Vec::new());
+        // One step for each volume, so that a large one does not hold up the others.
         for volume in ctx.state.volumes() {
-            loop {
-                let began = Instant::now();
-                let step = step(&ctx, VolumeId(volume.id))
-                    .await
-                    .unwrap_or_else(|found| {
-                        ctx.damage.report("the segments of a volume", &found);
-                        Step::Failed
-                    });
-                rest(step, began).await;
-                if step != Step::More {
-                    break;
-                }
-            }
+            let step = step(&ctx, VolumeId(volume.id)).await;
+            round.push(step.unwrap_or_else(|found| {
+                ctx.damage.report("the segments of a volume", &found);
+                Step::Failed
+            }));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        if round.contains(&Step::More) {
+            rest(Step::More, began).await;
+        } else if round.contains(&Step::Failed) {
+            rest(Step::Failed, began).await;
+        } else {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::join_all;
 use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::{Corruption, query, trash};
@@ -22,36 +23,40 @@ const HOURS: u32 = 1000;
 /// Runs until dropped.
 pub(super) async fn run(ctx: Context) {
     loop {
-        for volume in ctx.hub.volumes() {
-            let hours = expired(&ctx, &volume).unwrap_or_else(|corruption| {
-                ctx.damage.report("the trash", &corruption);
-                Vec::new()
-            });
-            for (parent, name) in hours {
-                // An earlier leader may still serve reads to sessions whose lease has not run out.
-                volume.caches_known().await;
-                let began = Instant::now();
-                let shown = String::from_utf8_lossy(&name).into_owned();
-                let op = Op::RemoveTree(v1::RemoveTree {
-                    parent: parent.0,
-                    name,
-                });
-                let step = match ctx.propose(volume.id, op).await {
-                    Ok(reply) if reply.error() == FsError::None => {
-                        tracing::info!(
-                            volume = ctx.state.name(volume.id),
-                            hour = shown,
-                            "removed from the trash"
-                        );
-                        Step::More
-                    }
-                    // Removed by hand meanwhile, or no leader any more: looked at again next time.
-                    Ok(_) | Err(_) => Step::Failed,
-                };
-                rest(step, began).await;
-            }
-        }
+        // Each volume has one small command under way, and none waits for another.
+        let volumes = ctx.hub.volumes();
+        join_all(volumes.iter().map(|volume| expire(&ctx, volume))).await;
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn expire(ctx: &Context, volume: &VolumeSessions) {
+    let hours = expired(ctx, volume).unwrap_or_else(|corruption| {
+        ctx.damage.report("the trash", &corruption);
+        Vec::new()
+    });
+    for (parent, name) in hours {
+        // An earlier leader may still serve reads to sessions whose lease has not run out.
+        volume.caches_known().await;
+        let began = Instant::now();
+        let shown = String::from_utf8_lossy(&name).into_owned();
+        let op = Op::RemoveTree(v1::RemoveTree {
+            parent: parent.0,
+            name,
+        });
+        let step = match ctx.propose(volume.id, op).await {
+            Ok(reply) if reply.error() == FsError::None => {
+                tracing::info!(
+                    volume = ctx.state.name(volume.id),
+                    hour = shown,
+                    "removed from the trash"
+                );
+                Step::More
+            }
+            // Removed by hand meanwhile, or no leader any more: looked at again next time.
+            Ok(_) | Err(_) => Step::Failed,
+        };
+        rest(step, began).await;
     }
 }
 

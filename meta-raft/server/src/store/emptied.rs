@@ -39,10 +39,15 @@ impl Emptied {
         self.ranges.push_back((Bytes::copy_from_slice(from), to));
     }
 
-    /// A record is about to be written.
+    /// A record is about to be written. What lies before it stays empty: a walk of a tree keeps
+    /// adding directories just behind those that it has finished.
     pub(super) fn written(&mut self, key: &[u8]) {
-        self.ranges
-            .retain(|(start, end)| *key < start[..] || end[..] <= *key);
+        self.ranges.retain_mut(|(start, end)| {
+            if start[..] <= *key && *key < end[..] {
+                *end = Bytes::copy_from_slice(key);
+            }
+            start < end
+        });
     }
 
     /// Other records have come in the place of some: nothing is known any more.
@@ -61,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_skipped_until_something_is_written_into_it() {
+    fn a_range_is_skipped_up_to_what_is_written_into_it() {
         let mut emptied = Emptied::default();
         emptied.learn(b"b", Bytes::from_static(b"f"));
         assert_eq!(emptied.skip(b"a"), None);
@@ -72,6 +77,9 @@ mod tests {
         emptied.written(b"f");
         assert!(!emptied.is_empty());
         emptied.written(b"c");
+        assert_eq!(emptied.skip(b"b").as_deref(), Some(&b"c"[..]));
+        assert_eq!(emptied.skip(b"c"), None);
+        emptied.written(b"b");
         assert!(emptied.is_empty());
     }
 

@@ -111,6 +111,8 @@ fn operations(command: &v1::Command) -> u64 {
     match &command.op {
         Some(Op::Retain(_)) => 0,
         Some(Op::Batch(batch)) => batch.changes.len() as u64,
+        Some(Op::CloneFiles(op)) => op.files.len() as u64,
+        Some(Op::ReapMany(op)) => op.inos.len() as u64,
         Some(Op::Commit(commit)) => commit.files.len() as u64,
         _ => 1,
     }

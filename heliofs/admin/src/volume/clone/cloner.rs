@@ -7,14 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, AttrFlag, FileKind, FsError, set_time};
 use heliofs_sdk::internal::units;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
+use meta_core::limits::{CORE_LEVEL_SMALL_DATA, INODES_PER_COMMAND};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::walk::{Job, Outcome, Pair, Walk};
 use crate::backup::restore::{Copier, until_cancelled};
 use crate::progress::{Progress, Stage, Unit};
 use crate::volume::snapshot::access::{self, ACCESS_ACL, Top, Xattrs};
@@ -29,6 +32,9 @@ const REPLACED_MAX: usize = 100;
 
 /// Entries copied at once. Each command may share many extents, which delays other clients.
 const AT_ONCE: usize = 32;
+
+/// So many files of one command count as one of those entries.
+const FILES_PER_TURN: usize = 16;
 
 /// Entries restored at once. They wait for the bucket, and share segments and Raft entries.
 const RESTORED_AT_ONCE: usize = 256;
@@ -60,8 +66,10 @@ pub(crate) struct Cloner<'a> {
     /// Where the originals are read.
     source: &'a Session,
     kind: Kind<'a>,
-    /// Copies of files with several names.
-    linked: Mutex<HashMap<u64, u64>>,
+    /// Whether the cluster can copy many files with one command.
+    in_bulk: bool,
+    /// The copies of files with several names, and how many of those names are still to come.
+    linked: Mutex<HashMap<u64, (u64, u32)>>,
     /// The names of one file are copied one at a time, because the second must find the copy of the
     /// first. The inode number selects the lock.
     linking: Vec<tokio::sync::Mutex<()>>,
@@ -78,16 +86,9 @@ enum Copied {
     /// Nothing is left to do for it.
     Whole,
     /// A directory, to be filled.
-    Directory(Pair),
+    Directory(Box<Pair>),
     /// It was removed or replaced meanwhile; nothing was made.
     Gone,
-}
-
-/// A directory that is being filled.
-#[derive(Clone, Copy)]
-struct Pair {
-    source: Attr,
-    target: u64,
 }
 
 impl<'a> Cloner<'a> {
@@ -98,9 +99,11 @@ impl<'a> Cloner<'a> {
             Kind::Snapshot { .. } => ("snapshot", session, AT_ONCE),
             Kind::Restore(copier) => ("restore", &copier.source, RESTORED_AT_ONCE),
         };
+        let core_level = session.welcome().settings.unwrap_or_default().core_level;
         Self {
             session,
             source,
+            in_bulk: core_level >= CORE_LEVEL_SMALL_DATA && !matches!(kind, Kind::Restore(_)),
             kind,
             linked: Mutex::default(),
             linking: (0..at_once)
@@ -144,7 +147,7 @@ impl<'a> Cloner<'a> {
     pub(crate) async fn run(&self, from: &Path, to: &Path) -> Result<()> {
         // What was closed anywhere is whole in the copy.
         if !matches!(self.kind, Kind::Restore(_)) {
-            unstored::store_all(self.session, |what| self.bar.waiting(&what)).await?;
+            unstored::store_below(self.session, from, |what| self.bar.waiting(&what)).await?;
         }
         let missing = |path: &Path| Error::no_file(format_args!("/{}", path.display()));
         let path = Bytes::copy_from_slice(from.as_os_str().as_encoded_bytes());
@@ -267,6 +270,7 @@ impl<'a> Cloner<'a> {
         if let Some(attr) = kept {
             let mut kept = format!("{parent}-{}-", attr.ino).into_bytes();
             kept.extend_from_slice(name);
+            kept.truncate(NAME_BYTES_MAX);
             self.change(self.root(), remove(attr.parent, kept.into()))
                 .await?;
         }
@@ -280,88 +284,186 @@ impl<'a> Cloner<'a> {
     /// Copies one inode, and all below it, as `name` of `parent`; the copy, if it is a directory.
     async fn one(&self, source: &Top, parent: u64, name: &Bytes) -> Result<Option<u64>> {
         let top = match self.entry(&source.attr, parent, name).await? {
-            Copied::Directory(top) => top,
+            Copied::Directory(top) => *top,
             Copied::Whole => return Ok(None),
             Copied::Gone => return Err(source_removed()),
         };
-        let (mut directories, mut begun) = (vec![top], 0);
-        let mut filling = FuturesUnordered::new();
+        let (mut walk, mut running) = (Walk::new(top.clone()), FuturesUnordered::new());
         loop {
-            while begun < directories.len() && filling.len() < DIRECTORIES_AT_ONCE {
-                filling.push(self.fill(directories[begun], top.target));
-                begun += 1;
+            while running.len() < DIRECTORIES_AT_ONCE
+                && let Some(job) = walk.next_job()
+            {
+                running.push(self.job(job, top.target));
             }
-            match filling.try_next().await? {
-                Some(below) => directories.extend(below),
+            match running.try_next().await? {
+                Some(outcome) => walk.record(outcome),
                 None => break,
             }
         }
-        self.check_in_place(&source.attr).await?;
-        // Directories get their own times when nothing is added to them any more. The top is last,
-        // because its mode opens the copy to others.
-        stream::iter(directories)
-            .skip(1)
-            .map(|pair| async move { self.dress(&pair.source, pair.target, None).await })
-            .buffer_unordered(self.at_once)
-            .try_collect::<()>()
-            .await?;
+        // The entries of a removed directory look as if they had been deleted one by one. The trash
+        // gives it another parent.
+        let now = self.unless_removed(source.attr.ino).await?;
+        if now.is_none_or(|now| now.parent != source.attr.parent) {
+            return Err(source_removed());
+        }
+        // The top is last, because its mode opens the copy to others.
         self.dress(&top.source, top.target, source.instead_of_acl.as_ref())
             .await?;
         Ok(Some(top.target))
     }
 
-    /// Fails if the top directory was removed, because its entries then looked as if they had been
-    /// deleted one by one. `rmr` detaches a directory before it removes anything below it, and the
-    /// trash gives it another parent.
-    async fn check_in_place(&self, top: &Attr) -> Result<()> {
-        match self.source.get_attr(Ino(top.ino)).await {
-            Ok((now, _)) if now.nlink > 0 && now.parent == top.parent => Ok(()),
-            Ok(_) | Err(ClientError::Verdict(FsError::Stale)) => Err(source_removed()),
+    /// The attributes of an original that still has a name. `rmr` takes a directory's name before it
+    /// removes anything below it.
+    async fn unless_removed(&self, ino: u64) -> Result<Option<Attr>> {
+        match self.source.get_attr(Ino(ino)).await {
+            Ok((now, _)) => Ok((now.nlink > 0).then_some(now)),
+            Err(ClientError::Verdict(FsError::Stale)) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Copies the entries of a directory, and returns the directories among them. It leaves out
-    /// `hidden`, the top of the copy, which may be inside the source.
-    async fn fill(&self, pair: Pair, hidden: u64) -> Result<Vec<Pair>> {
-        let (mut directories, mut after) = (Vec::new(), 0);
-        loop {
-            let (mut page, _) = self
-                .source
-                .read_dir(Ino(pair.source.ino), after, ENTRIES, true)
-                .await?;
-            let last = page.entries.last().map(|entry| entry.cookie);
-            // The past has inode numbers of its own.
-            let is_copy = |ino| ino == hidden && !matches!(self.kind, Kind::Restore(_));
-            page.entries
-                .retain(|it| !is_copy(it.ino) && !self.left_out(pair.source.ino, &it.name));
-            self.bar.extend(page.entries.len() as u64);
-            let made: Vec<Option<Pair>> = stream::iter(page.entries)
-                .map(|entry| async move {
-                    let _turn = self.turns.acquire().await.expect("it is never closed");
-                    // An entry that only waits for its turn stays small.
-                    Box::pin(self.listed(entry, pair)).await
-                })
-                .buffer_unordered(self.at_once)
-                .try_collect()
-                .await?;
-            directories.extend(made.into_iter().flatten());
-            match last {
-                Some(last) if !page.end => after = last,
-                _ => return Ok(directories),
+    async fn job(&self, job: Job, hidden: u64) -> Result<Outcome> {
+        match job {
+            Job::Fill { pair, after } => self.fill(&pair, after, hidden).await,
+            Job::Finish {
+                pair,
+                parent,
+                vanished,
+            } => {
+                let _turn = self.turns.acquire().await.expect("it is never closed");
+                Box::pin(self.finish_directory(&pair, &parent, vanished)).await
             }
         }
     }
 
-    async fn listed(&self, entry: v1::DirEntry, pair: Pair) -> Result<Option<Pair>> {
-        let attr = match entry.attr {
-            Some(attr) => attr,
-            // A mount has unflushed data of it, and this request makes it flush.
-            None => match self.source.get_attr(Ino(entry.ino)).await {
-                Ok((attr, _)) => attr,
-                Err(ClientError::Verdict(FsError::Stale)) => return Ok(None),
+    /// Gives a subdirectory its own attributes, now that nothing more is added to it. If its removal
+    /// has cut the copy short, the copy gives way to whatever has that name now.
+    async fn finish_directory(
+        &self,
+        pair: &Pair,
+        parent: &Pair,
+        vanished: bool,
+    ) -> Result<Outcome> {
+        let dressed = self.dress(&pair.source, pair.target, None).await;
+        let mut outcome = Outcome {
+            target: parent.target,
+            vanished: vanished || dressed.is_err(),
+            ..Outcome::default()
+        };
+        if !outcome.vanished || self.unless_removed(pair.source.ino).await?.is_some() {
+            return dressed.map(|()| outcome);
+        }
+        if pair.replaced == REPLACED_MAX {
+            return Err(keeps_changing(&pair.name));
+        }
+        self.remove(parent.target, &pair.name).await?;
+        if let Copied::Directory(mut next) = self.named(None, parent, &pair.name).await? {
+            next.replaced = pair.replaced + 1;
+            outcome.directories.push(*next);
+        }
+        Ok(outcome)
+    }
+
+    /// Copies one page of a directory's entries. It leaves out `hidden`, the top of the copy, which
+    /// may be inside the source.
+    async fn fill(&self, pair: &Pair, after: u64, hidden: u64) -> Result<Outcome> {
+        let mut outcome = Outcome {
+            target: pair.target,
+            ..Outcome::default()
+        };
+        let listing = self
+            .source
+            .read_dir(Ino(pair.source.ino), after, ENTRIES, !self.in_bulk);
+        let page = match listing.await {
+            Ok((page, _)) if page.dir.is_none_or(|it| it.nlink > 0) => page,
+            Ok(_) | Err(ClientError::Verdict(FsError::Stale)) => {
+                outcome.vanished = true;
+                return Ok(outcome);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        outcome.next = page
+            .entries
+            .last()
+            .filter(|_| !page.end)
+            .map(|it| it.cookie);
+        // The past has inode numbers of its own.
+        let is_copy = |ino| ino == hidden && !matches!(self.kind, Kind::Restore(_));
+        let (files, mut singly): (Vec<_>, Vec<_>) = page
+            .entries
+            .into_iter()
+            .filter(|it| !is_copy(it.ino) && !self.left_out(pair.source.ino, &it.name))
+            .partition(|it| self.in_bulk && it.kind() != FileKind::Directory);
+        self.bar.extend((files.len() + singly.len()) as u64);
+        let mut commands = FuturesUnordered::new();
+        for chunk in files.chunks(INODES_PER_COMMAND) {
+            commands.push(self.files(chunk, pair.target));
+        }
+        while let Some(left) = commands.try_next().await? {
+            singly.extend(left);
+        }
+        let made: Vec<Copied> = stream::iter(singly)
+            .map(|entry| async move {
+                let _turn = self.turns.acquire().await.expect("it is never closed");
+                // An entry that only waits for its turn stays small.
+                Box::pin(self.listed(entry, pair)).await
+            })
+            .buffer_unordered(self.at_once)
+            .try_collect()
+            .await?;
+        for copied in made {
+            match copied {
+                Copied::Directory(below) => outcome.directories.push(*below),
+                Copied::Gone => outcome.vanished = true,
+                Copied::Whole => {}
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Lets the cluster copy files into `parent`, and returns those that must be copied one by one.
+    async fn files(&self, mut entries: &[v1::DirEntry], parent: u64) -> Result<Vec<v1::DirEntry>> {
+        let turns = entries.len().div_ceil(FILES_PER_TURN) as u32;
+        let _turns = self
+            .turns
+            .acquire_many(turns)
+            .await
+            .expect("it is never closed");
+        let mut left = Vec::new();
+        while !entries.is_empty() {
+            let file = |it: &v1::DirEntry| v1::ClonedFile {
+                source: it.ino,
+                name: it.name.clone(),
+            };
+            let files = entries.iter().map(file).collect();
+            let op = Op::CloneFiles(v1::CloneFiles { parent, files });
+            let reply = match self.change(self.root(), op).await {
+                Ok(reply) if (1..=entries.len()).contains(&reply.files.len()) => reply,
+                Ok(_) => return Err(Error::new("the cluster sent an unexpected response")),
+                // With a directory token, one removed file rejects the whole command. A lasting
+                // reason, such as a full quota, is reported for the file that runs into it.
+                Err(ClientError::Verdict(_)) => break,
                 Err(error) => return Err(error.into()),
-            },
+            };
+            self.bytes.fetch_add(reply.value, Ordering::Relaxed);
+            for (entry, outcome) in entries.iter().zip(&reply.files) {
+                if outcome.error == FsError::None as i32 {
+                    self.count(0);
+                } else {
+                    left.push(entry.clone());
+                }
+            }
+            entries = &entries[reply.files.len()..];
+        }
+        left.extend_from_slice(entries);
+        Ok(left)
+    }
+
+    async fn listed(&self, entry: v1::DirEntry, pair: &Pair) -> Result<Copied> {
+        let attr = match entry.attr {
+            // If a mount has unflushed data of it, this request makes it flush.
+            None => self.unless_removed(entry.ino).await?,
+            attr => attr,
         };
         self.named(attr, pair, &entry.name).await
     }
@@ -375,25 +477,28 @@ impl<'a> Cloner<'a> {
 
     /// Copies what a name of a directory means, as [`Cloner::entry`] does: what has been put in its place since it was listed,
     /// if it was replaced. What is gone is passed over.
-    async fn named(&self, mut attr: Attr, pair: Pair, name: &Bytes) -> Result<Option<Pair>> {
+    async fn named(&self, mut attr: Option<Attr>, pair: &Pair, name: &Bytes) -> Result<Copied> {
+        let is_live = !matches!(self.kind, Kind::Restore(_));
         for _ in 0..REPLACED_MAX {
-            match self.entry(&attr, pair.target, name).await? {
-                Copied::Directory(pair) => return Ok(Some(pair)),
-                Copied::Whole => return Ok(None),
-                Copied::Gone => {}
+            if let Some(attr) = &attr {
+                match self.entry(attr, pair.target, name).await {
+                    Ok(Copied::Gone) => {}
+                    // A name that was removed and created again is listed twice.
+                    Err(error) if is_live && error.kind() == ErrorKind::AlreadyExists => {
+                        return Ok(Copied::Whole);
+                    }
+                    copied => return copied,
+                }
             }
             match self.source.lookup(Ino(pair.source.ino), name.clone()).await {
-                Ok((now, _)) => attr = now,
+                Ok((now, _)) => attr = Some(now),
                 Err(ClientError::Verdict(
                     FsError::NotFound | FsError::Stale | FsError::NotDirectory,
-                )) => return Ok(None),
+                )) => return Ok(Copied::Gone),
                 Err(error) => return Err(error.into()),
             }
         }
-        let name = String::from_utf8_lossy(name);
-        Err(Error::new(format!(
-            "`{name}` keeps being replaced while it is copied"
-        )))
+        Err(keeps_changing(name))
     }
 
     /// Copies one inode but not what is below it.
@@ -408,15 +513,22 @@ impl<'a> Cloner<'a> {
             false => None,
         };
         let known = self.linked.lock().get(&source.ino).copied();
-        if let Some(ino) = known {
+        if let Some((ino, names_left)) = known {
             let link = Op::Link(v1::Link {
                 ino,
                 parent,
                 name: name.clone(),
             });
-            self.change(self.caller(source), link).await?;
-            self.count(0);
-            return Ok(Copied::Whole);
+            match self.change(self.caller(source), link).await {
+                Ok(_) => {
+                    self.expect_names(source.ino, ino, names_left - 1);
+                    self.count(0);
+                    return Ok(Copied::Whole);
+                }
+                // The first copy was in a directory that has been removed.
+                Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
         let kind = source.kind();
         if kind == FileKind::File {
@@ -433,10 +545,12 @@ impl<'a> Cloner<'a> {
         let target = self.create(source, parent, name, symlink_target).await?;
         if kind == FileKind::Directory {
             self.count(0);
-            return Ok(Copied::Directory(Pair {
+            return Ok(Copied::Directory(Box::new(Pair {
                 source: *source,
                 target,
-            }));
+                name: name.clone(),
+                replaced: 0,
+            })));
         }
         self.finish(source, target, 0).await
     }
@@ -496,11 +610,19 @@ impl<'a> Cloner<'a> {
 
     async fn finish(&self, source: &Attr, target: u64, size: u64) -> Result<Copied> {
         self.dress(source, target, None).await?;
-        if source.nlink > 1 {
-            self.linked.lock().insert(source.ino, target);
-        }
+        self.expect_names(source.ino, target, source.nlink.saturating_sub(1));
         self.count(size);
         Ok(Copied::Whole)
+    }
+
+    /// Remembers a copy for as long as its original has further names.
+    fn expect_names(&self, source: u64, target: u64, names_left: u32) {
+        let mut linked = self.linked.lock();
+        if names_left == 0 {
+            linked.remove(&source);
+        } else {
+            linked.insert(source, (target, names_left));
+        }
     }
 
     fn count(&self, bytes: u64) {
@@ -599,6 +721,13 @@ impl<'a> Cloner<'a> {
     }
 }
 
+fn keeps_changing(name: &[u8]) -> Error {
+    let name = String::from_utf8_lossy(name);
+    Error::new(format!("`{name}` keeps being replaced while it is copied"))
+}
+
 fn source_removed() -> Error {
-    Error::new("the source was removed or moved during the copy").with_kind(ErrorKind::Stale)
+    Error::new("the source was removed or moved during the copy")
+        .with_kind(ErrorKind::Stale)
+        .hint("nothing was copied; keep the source in place until the command has finished")
 }

@@ -1,0 +1,195 @@
+//! What a clone costs, and what becomes of it when its source changes between two pages of a listing.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use heliofs_admin::progress::{Progress, Stage, Unit};
+use heliofs_admin::volume::clone::clone_in;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::{self, FileKind, command::Op};
+use meta_client::{Session, SessionOptions, Token};
+use tokio::runtime::Runtime;
+
+use crate::support::Cluster;
+
+/// More than one page.
+const ENTRIES: u64 = 1100;
+
+/// A volume with that many entries in `/source/large`.
+struct Tree {
+    session: Session,
+    runtime: Runtime,
+}
+
+fn create(parent: u64, name: &str, kind: FileKind) -> Op {
+    Op::Create(v1::Create {
+        parent,
+        name: name.to_owned().into(),
+        kind: kind.into(),
+        mode: 0o755,
+        exclusive: true,
+        ..v1::Create::default()
+    })
+}
+
+fn remove(parent: u64, name: &'static str) -> Op {
+    Op::RemoveTree(v1::RemoveTree {
+        parent,
+        name: name.into(),
+    })
+}
+
+impl Tree {
+    fn start() -> (Cluster, Arc<Self>) {
+        let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+        cluster.format_file("trees", &["--trash-days", "0"]);
+        let runtime = Runtime::new().unwrap();
+        let options = SessionOptions {
+            volume: "trees".to_owned(),
+            ..SessionOptions::default()
+        };
+        let token = Token::from_file(&cluster.token_file).unwrap();
+        let nodes = meta_client::Cluster::from_url(&cluster.url().parse().unwrap(), token);
+        let session = runtime.block_on(Session::attach(nodes, options)).unwrap();
+        let tree = Self { session, runtime };
+        tree.run(create(1, "source", FileKind::Directory));
+        tree.run(create(tree.ino("source"), "large", FileKind::Directory));
+        let large = tree.ino("source/large");
+        let creates = (0..ENTRIES).map(|n| create(large, &n.to_string(), FileKind::Fifo));
+        let sent = creates.map(|op| tree.session.mutate(v1::Caller::default(), op));
+        assert!(
+            tree.runtime
+                .block_on(join_all(sent))
+                .iter()
+                .all(Result::is_ok)
+        );
+        (cluster, Arc::new(tree))
+    }
+
+    fn run(&self, op: Op) {
+        self.runtime
+            .block_on(self.session.mutate(v1::Caller::default(), op))
+            .unwrap();
+    }
+
+    fn ino(&self, path: &'static str) -> u64 {
+        let (attrs, _) = self
+            .runtime
+            .block_on(self.session.walk(path.into()))
+            .unwrap();
+        attrs[path.split('/').count()].ino
+    }
+
+    fn entries(&self, directory: u64) -> u64 {
+        let listing = self.session.read_dir(Ino(directory), 0, 4096, false);
+        self.runtime.block_on(listing).unwrap().0.entries.len() as u64
+    }
+
+    fn commands(&self) -> u64 {
+        self.runtime
+            .block_on(self.session.walk("/".into()))
+            .unwrap()
+            .1
+            .seq
+    }
+
+    /// Clones `/source` to `/copy`.
+    fn clone_during(self: &Arc<Self>, change: fn(&Self)) -> heliofs_sdk::Result<()> {
+        let hook = Hook {
+            tree: Arc::clone(self),
+            change,
+            has_run: Arc::default(),
+        };
+        let cloning = clone_in(&self.session, Path::new("source"), Path::new("copy"), &hook);
+        let cloned = self.runtime.block_on(cloning);
+        assert!(hook.has_run.load(Ordering::Relaxed), "{cloned:?}");
+        cloned.map(drop)
+    }
+}
+
+/// Makes a change when the first page of `large` has been listed.
+#[derive(Clone)]
+struct Hook {
+    tree: Arc<Tree>,
+    change: fn(&Tree),
+    has_run: Arc<AtomicBool>,
+}
+
+impl Progress for Hook {
+    fn stage(&self, _: &str, _: u64, _: Unit) -> Box<dyn Stage> {
+        Box::new(self.clone())
+    }
+
+    fn note(&self, _: &str) {}
+}
+
+impl Stage for Hook {
+    fn advance(&self, _: u64) {}
+
+    fn extend(&self, listed: u64) {
+        if listed > 1 && !self.has_run.swap(true, Ordering::Relaxed) {
+            // This thread is inside the runtime, and so cannot block on it.
+            std::thread::scope(|scope| {
+                scope.spawn(|| (self.change)(&self.tree));
+            });
+        }
+    }
+}
+
+#[test]
+fn a_tree_is_cloned_and_freed_with_far_fewer_commands_than_files() {
+    let (_cluster, tree) = Tree::start();
+    let before = tree.commands();
+    tree.clone_during(|_| {}).unwrap();
+    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
+    tree.run(remove(1, "copy"));
+    tree.runtime.block_on(async {
+        let freed = async {
+            while tree.session.stat_fs(Ino(0)).await.unwrap().used_inodes > ENTRIES + 3 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), freed)
+            .await
+            .unwrap();
+    });
+    let commands = tree.commands() - before;
+    assert!(commands < ENTRIES / 10, "{commands}");
+}
+
+#[test]
+fn a_name_that_is_created_again_is_copied_once() {
+    let (_cluster, tree) = Tree::start();
+    let change = |tree: &Tree| {
+        let large = tree.ino("source/large");
+        tree.run(remove(large, "0"));
+        tree.run(create(large, "0", FileKind::Fifo));
+    };
+    tree.clone_during(change).unwrap();
+    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
+}
+
+#[test]
+fn a_subdirectory_that_is_replaced_is_not_copied_in_part() {
+    let (_cluster, tree) = Tree::start();
+    let change = |tree: &Tree| {
+        let source = tree.ino("source");
+        tree.run(remove(source, "large"));
+        tree.run(create(source, "large", FileKind::Directory));
+        tree.run(create(tree.ino("source/large"), "new", FileKind::Fifo));
+    };
+    tree.clone_during(change).unwrap();
+    assert_eq!(tree.entries(tree.ino("copy/large")), 1);
+    tree.ino("copy/large/new");
+}
+
+#[test]
+fn a_clone_of_a_removed_source_fails_and_leaves_nothing() {
+    let (_cluster, tree) = Tree::start();
+    let cloned = tree.clone_during(|tree| tree.run(remove(1, "source")));
+    assert_eq!(cloned.unwrap_err().kind(), heliofs_sdk::ErrorKind::Stale);
+    assert_eq!(tree.entries(1), 0);
+}

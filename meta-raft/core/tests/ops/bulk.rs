@@ -1,0 +1,184 @@
+//! Feature version 15: cloning, removing and reaping many files with one command.
+
+use meta_core::query;
+
+use super::*;
+
+fn volume() -> Volume {
+    let mut volume = Volume::new();
+    let settings = Some(v1::VolumeSettings {
+        core_level: 15,
+        ..Default::default()
+    });
+    volume
+        .run(Op::SettingsUpdate(v1::SettingsUpdate { settings }))
+        .unwrap();
+    volume
+}
+
+/// A file with a hole after each extent.
+fn file(volume: &mut Volume, parent: u64, name: String, extents: u64) -> u64 {
+    let ino = ino(&volume.run(create(parent, name)).unwrap());
+    for index in 0..extents {
+        let extents = vec![v1::Extent {
+            offset: 2 * index,
+            length: 1,
+            inline_bytes: "x".into(),
+            ..Default::default()
+        }];
+        let files = vec![v1::FileCommit {
+            ino,
+            extents,
+            ..Default::default()
+        }];
+        volume
+            .run(Op::Commit(v1::Commit {
+                segments: Vec::new(),
+                files,
+            }))
+            .unwrap();
+    }
+    ino
+}
+
+fn clone(parent: u64, sources: &[u64]) -> Op {
+    let file = |&source: &u64| v1::ClonedFile {
+        source,
+        name: source.to_string().into(),
+    };
+    Op::CloneFiles(v1::CloneFiles {
+        parent,
+        files: sources.iter().map(file).collect(),
+    })
+}
+
+/// Returns the number of commands.
+fn reap(volume: &mut Volume, mut inos: Vec<u64>) -> usize {
+    let mut commands = 0;
+    while !inos.is_empty() {
+        let reply = volume
+            .run(Op::ReapMany(v1::ReapMany { inos: inos.clone() }))
+            .unwrap();
+        inos.drain(..reply.applied as usize);
+        volume.check();
+        commands += 1;
+    }
+    commands
+}
+
+fn usage(volume: &Volume) -> (u64, u64) {
+    let counters = query::counters(&volume.records, VOLUME).unwrap();
+    (counters.used_inodes, counters.used_bytes)
+}
+
+#[test]
+fn a_tree_of_small_directories_is_freed_with_few_commands_and_no_search() {
+    let mut volume = volume();
+    let tree = ino(&volume.run(mkdir(ROOT, "tree")).unwrap());
+    for directory in 0..100 {
+        let directory = ino(&volume.run(mkdir(tree, directory.to_string())).unwrap());
+        for number in 0..4 {
+            file(&mut volume, directory, number.to_string(), 1);
+        }
+    }
+    let remove = Op::RemoveTree(v1::RemoveTree {
+        parent: ROOT,
+        name: "tree".into(),
+    });
+    let intent = volume.run(remove).unwrap().value;
+    for step in 1..=5 {
+        let reply = volume
+            .run(Op::RemoveTreeStep(v1::RemoveTreeStep { intent }))
+            .unwrap();
+        assert_eq!(reply.done, step == 5);
+        assert_eq!(reap(&mut volume, reply.orphans), 1);
+    }
+    assert_eq!(usage(&volume), (1, 0));
+}
+
+#[test]
+fn reaping_many_spares_named_files_and_continues_large_ones() {
+    let mut volume = volume();
+    let named = file(&mut volume, ROOT, "named".into(), 1);
+    let large = file(&mut volume, ROOT, "large".into(), 1100);
+    volume.run(set_xattr(large, "user.a", "b")).unwrap();
+    volume.run(unlink(ROOT, "large", false)).unwrap();
+    assert_eq!(reap(&mut volume, vec![named, 999, large, large]), 3);
+    assert_eq!(usage(&volume), (2, 1));
+}
+
+#[test]
+fn a_command_clones_each_file_whole_or_not_at_all() {
+    let mut volume = volume();
+    let target = ino(&volume.run(mkdir(ROOT, "target")).unwrap());
+    let [plain, large, linked, removed] =
+        [3, 201, 1, 2].map(|extents| file(&mut volume, ROOT, extents.to_string(), extents));
+    volume.run(set_xattr(plain, "user.a", "b")).unwrap();
+    volume.run(link(linked, ROOT, "link")).unwrap();
+    volume.run(unlink(ROOT, "2", false)).unwrap();
+    let (sources, expected): (Vec<_>, Vec<_>) = [
+        (large, FsError::TooBig),
+        (plain, FsError::None),
+        (plain, FsError::Exists),
+        (linked, FsError::TooManyLinks),
+        (removed, FsError::Stale),
+        (target, FsError::IsDirectory),
+    ]
+    .into_iter()
+    .unzip();
+    let before = usage(&volume);
+    let reply = volume.run(clone(target, &sources)).unwrap();
+    assert_eq!(
+        Vec::from_iter(reply.files.iter().map(|it| it.error())),
+        expected
+    );
+    assert_eq!(usage(&volume), (before.0 + 1, before.1 + 3));
+    volume.check();
+    let view = &volume.records;
+    let describe = |ino| {
+        let attr = query::get_attr(view, VOLUME, ino).unwrap();
+        let extents = query::get_extents(view, VOLUME, ino, 0, 99, 9)
+            .unwrap()
+            .extents;
+        let data = Vec::from_iter(extents.into_iter().map(|it| (it.offset, it.inline_bytes)));
+        let xattr = query::get_xattr(view, VOLUME, ino, b"user.a").unwrap();
+        (attr.mode, attr.size, attr.mtime, data, xattr)
+    };
+    let copy = query::lookup(view, VOLUME, Ino(target), plain.to_string().as_bytes()).unwrap();
+    assert_eq!(describe(Ino(copy.ino)), describe(Ino(plain)));
+}
+
+#[test]
+fn cloning_is_bounded_and_heeds_quotas() {
+    let mut volume = volume();
+    let target = ino(&volume.run(mkdir(ROOT, "target")).unwrap());
+    let sources = Vec::from_iter((0..12).map(|n| file(&mut volume, ROOT, n.to_string(), 100)));
+    let quota = v1::QuotaSet {
+        kind: v1::QuotaKind::Directory.into(),
+        id: target,
+        bytes_max: Some(500),
+        inodes_max: None,
+    };
+    volume.run(Op::QuotaSet(quota)).unwrap();
+    volume
+        .run(Op::QuotaStep(v1::QuotaStep { directory: target }))
+        .unwrap();
+    let session = volume.begin_session();
+    assert_eq!(
+        volume
+            .send(session, 1, 1, clone(target, &sources))
+            .files
+            .len(),
+        4
+    );
+    let rejected = volume.send(session, 2, 2, clone(target, &sources[4..]));
+    assert_eq!(rejected.error(), FsError::QuotaExceeded);
+    volume.check();
+}
+
+#[test]
+fn earlier_feature_versions_reject_both_commands() {
+    for op in [clone(ROOT, &[]), Op::ReapMany(v1::ReapMany::default())] {
+        assert_eq!(Volume::new().run(op), Err(FsError::NotSupported));
+    }
+}
