@@ -17,7 +17,7 @@
 //!
 //! **The kernel's share.** The kernel goes by what it was told for at most [`KERNEL_LIFETIME_MAX`], asking nobody. When the
 //! session's stream breaks, pushes are missed, so it is told to forget what it was told within that time; what changes after the
-//! session is back is pushed to it, told on the new stream or not.
+//! session is back is pushed to it, told on the new stream or not. Its pages stay if their version is current: see `untracked`.
 //!
 //! **Paths.** A rename or unlink on another host returns only after the kernel has stopped using the
 //! name. `dentries` records what the kernel has, and `revoke` takes it away.
@@ -27,6 +27,7 @@ mod followed;
 mod pins;
 mod revoke;
 mod shared;
+mod untracked;
 pub(crate) mod view;
 
 use std::collections::{HashMap, HashSet};
@@ -51,6 +52,7 @@ use tokio::sync::{mpsc, watch};
 
 use self::followed::Followed;
 use self::shared::SharedDentries;
+use self::untracked::Untracked;
 use self::view::{Pages, View, Views, Writer};
 use crate::buffer::budget::Budget;
 use crate::deferred::ahead::Ahead;
@@ -158,6 +160,7 @@ pub struct Coherence {
     names: Notices,
     pub(crate) views: Views,
     pub(crate) followed: Followed,
+    pub(crate) untracked: Untracked,
     /// It is there while the notifier threads run.
     device: ArcSwapOption<Device>,
     gate: RwLock<()>,
@@ -186,8 +189,8 @@ impl std::fmt::Debug for Coherence {
 }
 
 impl Coherence {
-    /// Caches for one mount: at most `inodes_max` inodes and `names_max` names, and `buffer_bytes_max` bytes of uncommitted
-    /// data.
+    /// Caches for one mount: at most `inodes_max` inodes, the memory of `names_max` typical names, and `buffer_bytes_max`
+    /// bytes of uncommitted data.
     pub fn new(inodes_max: usize, names_max: usize, buffer_bytes_max: u64) -> Arc<Self> {
         let budget = Arc::new(Budget::new(buffer_bytes_max));
         let (recalled, recalls) = mpsc::unbounded_channel();
@@ -206,6 +209,7 @@ impl Coherence {
             names: Notices::default(),
             views: Views::default(),
             followed: Followed::default(),
+            untracked: Untracked::default(),
             device: ArcSwapOption::empty(),
             gate: RwLock::new(()),
             told: Mutex::new(Told::new(Instant::now())),
@@ -329,6 +333,7 @@ impl Coherence {
         }
         self.nameless.forget(ino);
         self.views.forget(ino);
+        self.cache.release_pages(ino);
         told.before.attrs.remove(&ino);
         told.now.attrs.remove(&ino);
     }
@@ -415,6 +420,9 @@ impl Coherence {
         let is_own = self.ahead.lock().is_written_only_here(ino, data_seq);
         // Under this lock, a concurrent call that finds the new version also finds the doubt.
         let view = self.views.get(ino);
+        if view.is_some() {
+            self.cache.retain_pages(ino);
+        }
         let is_current = self.cache.keep_pages(ino, data_seq) || is_own;
         let Some(mut view) = view else {
             return is_current;
@@ -477,7 +485,7 @@ impl Coherence {
         self.cache.forget_all();
         self.ahead.suspend();
         for inode in self.inodes.all() {
-            inode.lock().forget();
+            inode.suspend_content();
         }
         let handles: Vec<_> = self.open_dirs.lock().values().flatten().cloned().collect();
         for dir in handles.iter().filter_map(Weak::upgrade) {
@@ -485,12 +493,26 @@ impl Coherence {
         }
     }
 
-    /// Others may have changed anything, and this mount was not told.
+    /// Drops everything, because even a file of the same version may differ from what is cached.
+    pub(crate) fn discard_all(&self) {
+        self.forget();
+        self.cache.forget_retained_pages();
+        for inode in self.inodes.all() {
+            inode.discard_content();
+        }
+        self.kernel_forgets_all();
+    }
+
+    /// Others may have changed anything, and this mount cannot find out what.
     pub(crate) fn kernel_forgets_all(&self) {
-        let told = self.told.lock().take(Instant::now());
         for inode in self.inodes.all() {
             self.outdate(inode.ino, |_| Pages::Stale);
         }
+        self.kernel_forgets_metadata();
+    }
+
+    fn kernel_forgets_metadata(&self) {
+        let told = self.told.lock().take(Instant::now());
         // The lease is gone by now, so that nothing is added behind this that would last.
         let mut attrs = Vec::new();
         for span in told {
@@ -587,9 +609,12 @@ impl Watcher for Coherence {
             self.cache.put_attr(self.cache.generation(), attr, at);
         }
         self.ahead.outdated(ino);
-        let mut drops_pages = invalidation.content;
+        let mut drops_pages = invalidation.content && !invalidation.untracked;
         let is_about_it = invalidation.content || invalidation.attr;
         if is_about_it && let Some(inode) = self.inodes.get(ino) {
+            if invalidation.untracked {
+                inode.suspend_content();
+            }
             let mut state = inode.lock();
             if invalidation.content {
                 state.invalidate_content(at);
@@ -597,10 +622,14 @@ impl Watcher for Coherence {
             if invalidation.attr {
                 // The server reports a change of content only once, until this mount reads again.
                 // Such a read may be under way, and only an invalidation of pages waits for it.
-                drops_pages |= state.content.is_none();
+                drops_pages |= state.content.is_none() && !invalidation.untracked;
                 state.privileges = Privileges::Unknown;
                 // If it was refused, perhaps nobody needs it any more.
                 state.retry = state.retry.filter(|_| !state.is_refused());
+            }
+            drop(state);
+            if invalidation.untracked {
+                self.revalidate_later(ino);
             }
         }
         if invalidation.all_names {
@@ -666,7 +695,10 @@ impl Watcher for Coherence {
 
     fn forget_all(&self) {
         self.forget();
-        self.kernel_forgets_all();
+        for inode in self.inodes.all() {
+            self.revalidate_later(inode.ino);
+        }
+        self.kernel_forgets_metadata();
     }
 
     fn lease_lost(&self) {

@@ -1,5 +1,7 @@
 //! An inode that this mount has open or holds uncommitted data of.
 
+mod extent_cache;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -9,6 +11,7 @@ use heliofs_proto::ids::{Position, SessionId};
 use heliofs_proto::v1;
 use parking_lot::{Mutex, MutexGuard};
 
+use self::extent_cache::{ExtentCache, ExtentMemory};
 use crate::base::Base;
 use crate::buffer::batches::Batches;
 use crate::buffer::budget::{Budget, Share};
@@ -41,6 +44,9 @@ pub struct Inode {
     pub(crate) promise: Mutex<Promise>,
     /// It is set while data is neither committed nor staged, and changes only under the lock of `state`.
     unsynced: Mutex<Option<Mark>>,
+    /// Locked after `state`, never before.
+    extent_cache: Mutex<ExtentCache>,
+    extent_memory: Arc<ExtentMemory>,
     budget: Arc<Budget>,
 }
 
@@ -179,6 +185,10 @@ pub struct InodeState {
 impl Inode {
     /// An inode without handles and data.
     pub fn new(ino: u64, budget: Arc<Budget>) -> Self {
+        Self::sharing(ino, budget, Arc::default())
+    }
+
+    fn sharing(ino: u64, budget: Arc<Budget>, extent_memory: Arc<ExtentMemory>) -> Self {
         Self {
             ino,
             state: Mutex::new(InodeState {
@@ -191,6 +201,8 @@ impl Inode {
             is_linked: AtomicBool::default(),
             promise: Mutex::default(),
             unsynced: Mutex::default(),
+            extent_cache: Mutex::default(),
+            extent_memory,
             budget,
         }
     }
@@ -224,6 +236,7 @@ impl Inode {
         let state = self.state.lock();
         StateGuard {
             share: state.share(),
+            extent_bytes: state.extent_bytes(),
             state,
             inode: self,
         }
@@ -237,6 +250,8 @@ impl Drop for Inode {
     fn drop(&mut self) {
         let left = self.state.get_mut().share();
         self.budget.moved(left, Share::default());
+        self.extent_memory
+            .changed(self.state.get_mut().extent_bytes());
     }
 }
 
@@ -245,6 +260,7 @@ pub struct StateGuard<'a> {
     state: MutexGuard<'a, InodeState>,
     inode: &'a Inode,
     share: Share,
+    extent_bytes: usize,
 }
 
 impl std::ops::Deref for StateGuard<'_> {
@@ -280,6 +296,8 @@ impl StateGuard<'_> {
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
         self.update_kept();
+        let changed = self.state.extent_bytes().abs_diff(self.extent_bytes);
+        self.inode.extent_memory.changed(changed);
         let after = self.state.share();
         if after != self.share {
             self.inode.budget.moved(self.share, after);
@@ -502,6 +520,7 @@ pub struct InodeTable {
     shards: Vec<Mutex<HashMap<u64, Arc<Inode>>>>,
     budget: Arc<Budget>,
     ledger: Arc<Ledger>,
+    extent_memory: Arc<ExtentMemory>,
     pub(crate) closed: ClosedData,
 }
 
@@ -532,6 +551,7 @@ impl InodeTable {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             budget,
             ledger,
+            extent_memory: Arc::default(),
             closed: ClosedData::default(),
         }
     }
@@ -563,7 +583,7 @@ impl InodeTable {
     pub fn acquire(&self, ino: u64) -> Arc<Inode> {
         let mut shard = self.shard(ino).lock();
         let inode = shard.entry(ino).or_insert_with(|| {
-            let inode = Inode::new(ino, self.budget.clone());
+            let inode = Inode::sharing(ino, self.budget.clone(), self.extent_memory.clone());
             inode.lock().trouble = self.ledger.reopened(ino).map(Trouble::Lost);
             Arc::new(inode)
         });

@@ -50,6 +50,7 @@ mod staging;
 mod types;
 mod unstored;
 mod upkeep;
+mod waste;
 
 pub use coherence::Coherence;
 pub use data::{read, write};

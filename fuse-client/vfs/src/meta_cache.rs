@@ -10,30 +10,30 @@
 //! Delegated directories are pinned here: see the module `pinned`.
 
 mod bare;
+mod evict;
+mod pages;
 pub(crate) mod pinned;
+mod prefetch;
 
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use heliofs_proto::ids::Position;
+use heliofs_proto::ids::{Epoch, Position};
 use heliofs_proto::v1;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
+
+use self::evict::{Memory, name_bytes, xattr_bytes};
+use crate::waste::Waste;
 
 /// Locks are per shard of inodes, so that event loops don't wait for each other.
 const SHARDS: usize = 16;
 
 /// Entries of one directory that a prefetch fetches at once.
 pub const PREFETCH_ENTRIES: u32 = 512;
-
-/// Misses in one directory before its entries are fetched ahead.
-const PREFETCH_MISSES: u32 = 2;
-
-/// Hits that one prefetched page must have earned before the next page is worth fetching.
-const PREFETCH_HITS: u32 = 64;
 
 /// Which forgetting the question was asked under; taken before the question.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,7 +64,9 @@ struct Node {
     /// Names and values of extended attributes: `None` is absence.
     xattrs: HashMap<Bytes, Option<Bytes>>,
     xattr_floor: Position,
-    /// The kernel's pages hold the content of this `data_seq`.
+    /// The tick at which one of them was used last.
+    xattrs_used: u64,
+    /// The caller's pages hold the content of this `data_seq`, unless [`Shard::retained_pages`] has the inode.
     pages: Option<u64>,
     dir: Option<Box<Dir>>,
 }
@@ -72,7 +74,7 @@ struct Node {
 #[derive(Default)]
 struct Dir {
     entries: HashMap<Bytes, Dentry>,
-    /// Answers about names older than this are stale.
+    /// Answers older than this are stale, except about names that have a valid entry.
     floor: Position,
     /// Names that are not in `entries` don't exist.
     complete: bool,
@@ -83,6 +85,8 @@ struct Dir {
     /// The cookie to prefetch after; `None`: everything was prefetched, or one is under way.
     prefetch_after: Option<u64>,
     prefetch_begun: bool,
+    /// Changes by other mounts have invalidated all of its names at once.
+    is_busy: bool,
     /// The values of [`Dentry::bare_page`] whose attributes nobody has asked for yet.
     bare_pages: HashSet<u64>,
 }
@@ -96,11 +100,19 @@ struct Dentry {
     valid: bool,
     /// If it was listed without attributes, the first cookie of its page, and otherwise 0.
     bare_page: u64,
+    /// The tick at which it was used last.
+    used: u64,
+    /// It was prefetched, and has not been looked up since.
+    is_unused: bool,
 }
 
 struct Shard {
     nodes: LruCache<u64, Node>,
     pinned: HashMap<u64, pinned::Pinned>,
+    /// The versions of the pages of files that the kernel has opened and not forgotten.
+    retained_pages: HashMap<u64, Option<u64>>,
+    /// The epoch of those versions.
+    epoch: Epoch,
     /// Whatever was evicted was at most at this position; answers that are older might be older than what was evicted.
     floor: Position,
 }
@@ -109,15 +121,17 @@ struct Shard {
 pub struct MetaCache {
     shards: Arc<[Mutex<Shard>]>,
     generation: Arc<AtomicU64>,
-    dentries: Arc<AtomicUsize>,
-    dentries_max: usize,
+    memory: Arc<Memory>,
+    /// Of prefetched names. Locked after a shard.
+    waste: Arc<Mutex<Waste>>,
 }
 
 // Released code relies on this, and the private fields no longer imply it.
 impl std::panic::UnwindSafe for MetaCache {}
 
 impl MetaCache {
-    /// A cache of at most `inodes_max` inodes and `dentries_max` names.
+    /// A cache of at most `inodes_max` inodes. Names and extended attributes share the memory that
+    /// `dentries_max` names of 32 bytes would take.
     pub fn new(inodes_max: usize, dentries_max: usize) -> Self {
         let each = NonZeroUsize::new((inodes_max / SHARDS).max(64)).expect("at least 64");
         // A table that is allocated for the bound at once would take a page fault for each inode.
@@ -129,13 +143,15 @@ impl MetaCache {
         let shard = || Shard {
             nodes: growing(),
             pinned: HashMap::new(),
+            retained_pages: HashMap::new(),
+            epoch: Position::START.epoch,
             floor: Position::START,
         };
         Self {
             shards: (0..SHARDS).map(|_| Mutex::new(shard())).collect(),
             generation: Arc::default(),
-            dentries: Arc::default(),
-            dentries_max,
+            memory: Arc::new(Memory::for_names(dentries_max)),
+            waste: Arc::new(Mutex::new(prefetch::no_waste())),
         }
     }
 
@@ -171,6 +187,7 @@ impl MetaCache {
     /// Keeps attributes that an answer at `at` gave.
     pub fn put_attr(&self, generation: Generation, attr: &v1::Attr, at: Position) {
         let mut shard = self.lock_shard(attr.ino);
+        shard.saw_epoch(at.epoch);
         if !self.is_current(generation) {
             let known = shard.nodes.peek(&attr.ino).and_then(|node| node.attr);
             if known.is_none_or(|(_, known)| known < at) {
@@ -211,15 +228,16 @@ impl MetaCache {
         }
         if let Some(dir) = &node.dir {
             floor = floor.max(dir.newest());
-            self.dentries
-                .fetch_sub(dir.entries.len(), Ordering::Relaxed);
+            self.memory.free(dir.bytes());
         }
+        self.memory.free(node.xattr_bytes());
         shard.floor = floor;
     }
 
     /// What is known about `name` in `parent`.
     pub fn lookup(&self, parent: u64, name: &[u8]) -> Found {
         let mut shard = self.lock_shard(parent);
+        let mut was_unused = false;
         let (ino, at) = if let Some(pinned) = shard.pinned.get(&parent) {
             match (pinned.entries.get(name), pinned.at) {
                 (_, None) => return Found::Unknown { prefetch: None },
@@ -230,26 +248,34 @@ impl MetaCache {
             let Some(dir) = shard.dir(parent) else {
                 return Found::Unknown { prefetch: None };
             };
-            match dir.entries.get(name).copied() {
+            let known = dir.entries.get_mut(name).map(|dentry| {
+                dentry.used = self.memory.tick();
+                was_unused = std::mem::take(&mut dentry.is_unused);
+                *dentry
+            });
+            match known {
                 Some(dentry) if !dentry.valid => return Found::Unknown { prefetch: None },
                 Some(dentry) if dentry.ino == 0 => return Found::Absent(dentry.at),
                 Some(dentry) => {
                     dir.misses = 0;
-                    dir.hits += 1;
+                    dir.hits = dir.hits.saturating_add(1);
                     (dentry.ino, dentry.at)
                 }
                 None if dir.complete => return Found::Absent(dir.floor),
                 None => {
-                    let prefetch = dir.missed();
+                    let prefetch = self.missed(dir);
                     return Found::Unknown { prefetch };
                 }
             }
         };
         drop(shard);
-        match self.attr(ino) {
-            Some((attr, attr_at)) => Found::Attr(attr, at.min(attr_at)),
-            None => Found::Unknown { prefetch: None },
+        let Some((attr, attr_at)) = self.attr(ino) else {
+            return Found::Unknown { prefetch: None };
+        };
+        if was_unused {
+            self.waste.lock().hit();
         }
+        Found::Attr(attr, at.min(attr_at))
     }
 
     /// Keeps that `name` in `parent` is `ino` (0: absent) as of `at`.
@@ -270,7 +296,7 @@ impl MetaCache {
             return self.name_changed(parent, name, at);
         }
         if let Some(dir) = self.node(&mut shard, parent, at).map(Node::directory)
-            && at >= dir.floor
+            && (at >= dir.floor || dir.is_fresh(name, at))
         {
             self.put_dentry(dir, name, Some(ino), at);
         }
@@ -287,13 +313,16 @@ impl MetaCache {
             at,
             valid,
             bare_page: 0,
+            used: self.memory.tick(),
+            is_unused: false,
         };
         match dir.entries.get_mut(name) {
             Some(known) if known.at < at || known.at == at && valid => *known = dentry,
             Some(_) => {}
             None => {
-                dir.entries.insert(name.clone(), dentry);
-                self.dentries.fetch_add(1, Ordering::Relaxed);
+                // A clone would keep the whole frame of the response in memory.
+                dir.entries.insert(Bytes::copy_from_slice(name), dentry);
+                self.memory.add(name_bytes(name));
             }
         }
     }
@@ -362,19 +391,12 @@ impl MetaCache {
         self.lock_shard(ino).dir(ino).is_some_and(|it| it.complete)
     }
 
-    /// A prefetch of `ino` ended; go on after `after` when misses ask for it, or never (`None`).
-    pub fn prefetched(&self, ino: u64, after: Option<u64>) {
-        if let Some(dir) = self.lock_shard(ino).dir(ino) {
-            dir.prefetch_after = after;
-            dir.hits = 0;
-            dir.misses = 0;
-        }
-    }
-
     /// The value of an extended attribute (`Some(None)`: it isn't set), if known.
     pub fn xattr(&self, ino: u64, name: &[u8]) -> Option<Option<Bytes>> {
         let mut shard = self.lock_shard(ino);
-        shard.nodes.get(&ino)?.xattrs.get(name).cloned()
+        let node = shard.nodes.get_mut(&ino)?;
+        node.xattrs_used = self.memory.tick();
+        node.xattrs.get(name).cloned()
     }
 
     /// Keeps the value of an extended attribute as of `at`.
@@ -391,15 +413,22 @@ impl MetaCache {
             && let Some(node) = self.node(&mut shard, ino, at)
             && at >= node.xattr_floor
         {
-            node.xattrs.insert(name.clone(), value);
+            let value = value.as_deref().map(Bytes::copy_from_slice);
+            self.memory.add(xattr_bytes(name, &value));
+            node.xattrs_used = self.memory.tick();
+            if let Some(replaced) = node.xattrs.insert(Bytes::copy_from_slice(name), value) {
+                self.memory.free(xattr_bytes(name, &replaced));
+            }
         }
+        drop(shard);
+        self.shrink();
     }
 
     /// This mount changed extended attributes of `ino` at `at`.
     pub fn xattrs_changed(&self, ino: u64, at: Position) {
         let mut shard = self.lock_shard(ino);
         if let Some(node) = shard.nodes.get_mut(&ino) {
-            node.forget_xattrs(at);
+            node.forget_xattrs(at, &self.memory);
         } else {
             shard.floor = shard.floor.max(at);
         }
@@ -408,20 +437,6 @@ impl MetaCache {
     /// The attributes of `ino` were changed by this mount at `at` in a way that the reply didn't tell.
     pub fn attr_changed(&self, ino: u64, at: Position) {
         self.lock_shard(ino).invalidate_attr(ino, at);
-    }
-
-    /// A file is opened at `data_seq`: whether the kernel's pages are still good. From now on they are of `data_seq`.
-    pub fn keep_pages(&self, ino: u64, data_seq: u64) -> bool {
-        let mut shard = self.lock_shard(ino);
-        let node = shard.nodes.get_mut(&ino);
-        node.is_some_and(|node| node.pages.replace(data_seq) == Some(data_seq))
-    }
-
-    /// A change by this mount took the content from `before` to `after`; the kernel's pages followed it.
-    pub fn pages_moved(&self, ino: u64, before: u64, after: u64) {
-        if let Some(node) = self.lock_shard(ino).nodes.get_mut(&ino) {
-            node.pages = (node.pages == Some(before)).then_some(after);
-        }
     }
 
     /// Whether an answer about `ino` (and `name` in `parent`) at `at` is still the newest that is known: what it says may be
@@ -436,9 +451,7 @@ impl MetaCache {
         };
         let shard = self.lock_shard(parent);
         match shard.nodes.peek(&parent).map(|node| &node.dir) {
-            Some(Some(dir)) => {
-                at >= dir.floor && dir.entries.get(name).is_none_or(|known| at >= known.at)
-            }
+            Some(Some(dir)) => dir.is_fresh(name, at),
             Some(None) => true,
             None => at >= shard.floor,
         }
@@ -468,33 +481,37 @@ impl MetaCache {
         if invalidation.attr || invalidation.content {
             shard.invalidate_attr(ino, at);
         }
+        if invalidation.content
+            && !invalidation.untracked
+            && let Some(pages) = shard.pages(ino)
+        {
+            *pages = None;
+        }
         let Some(node) = shard.nodes.get_mut(&ino) else {
             shard.floor = shard.floor.max(at);
             return;
         };
         if invalidation.xattr {
-            node.forget_xattrs(at);
+            node.forget_xattrs(at, &self.memory);
         }
         if invalidation.all_names || !invalidation.names.is_empty() {
             let dir = node.directory();
             if invalidation.all_names {
-                let lost = std::mem::replace(dir, Dir::since(dir.floor.max(at))).entries;
-                self.dentries.fetch_sub(lost.len(), Ordering::Relaxed);
+                let lost = std::mem::replace(dir, Dir::since(dir.floor.max(at)));
+                self.memory.free(lost.bytes());
+                dir.is_busy = !invalidation.untracked;
             }
             for name in &invalidation.names {
                 self.put_dentry(dir, name, None, at);
             }
-        }
-        if invalidation.content {
-            node.pages = None;
         }
         drop(shard);
         // Names that others make are kept here, too, also while nobody looks any up.
         self.shrink();
     }
 
-    /// Empties everything; answers to questions asked before are not kept. Nothing is known of the kernel's pages any more
-    /// either, so that the next open of a file drops them.
+    /// Empties everything; answers to questions asked before are not kept. Only the versions of a mounted kernel's pages
+    /// stay, for the next open to compare.
     pub fn forget_all(&self) {
         // All shards are locked while the generation changes: a writer holds its shard's lock when it compares.
         let mut shards: Vec<_> = self.shards.iter().map(Mutex::lock).collect();
@@ -506,32 +523,7 @@ impl MetaCache {
                 .values_mut()
                 .for_each(|pinned| pinned.at = None);
         }
-        self.dentries.store(0, Ordering::Relaxed);
-    }
-
-    /// Drops the least recently used directories while there are too many names.
-    fn shrink(&self) {
-        if self.dentries.load(Ordering::Relaxed) <= self.dentries_max {
-            return;
-        }
-        for shard in self.shards.iter() {
-            let mut shard = shard.lock();
-            let mut freed = 0;
-            let dentries = self.dentries.load(Ordering::Relaxed);
-            let wanted = dentries.saturating_sub(self.dentries_max * 7 / 8);
-            let oldest_first = shard.nodes.iter_mut().rev();
-            for dir in oldest_first.filter_map(|(_, node)| node.dir.as_mut()) {
-                if freed >= wanted {
-                    break;
-                }
-                freed += dir.entries.len();
-                **dir = Dir::since(dir.newest());
-            }
-            self.dentries.fetch_sub(freed, Ordering::Relaxed);
-            if self.dentries.load(Ordering::Relaxed) <= self.dentries_max {
-                return;
-            }
-        }
+        self.memory.bytes.store(0, Ordering::Relaxed);
     }
 }
 
@@ -567,8 +559,9 @@ impl Shard {
 }
 
 impl Node {
-    fn forget_xattrs(&mut self, at: Position) {
-        self.xattrs.clear();
+    fn forget_xattrs(&mut self, at: Position, memory: &Memory) {
+        memory.free(self.xattr_bytes());
+        self.xattrs = HashMap::new();
         self.xattr_floor = self.xattr_floor.max(at);
     }
 
@@ -592,21 +585,13 @@ impl Dir {
         positions.fold(self.floor, Position::max)
     }
 
-    /// Counts a miss; says from where to prefetch when it is time to.
-    fn missed(&mut self) -> Option<u64> {
-        self.misses += 1;
-        if self.misses < PREFETCH_MISSES {
-            return None;
+    /// Whether nothing newer than `at` is or was known of `name`. The eviction of other names
+    /// raises the floor, but a valid entry has followed every change of its own.
+    fn is_fresh(&self, name: &[u8], at: Position) -> bool {
+        match self.entries.get(name) {
+            Some(known) => at >= known.at && (known.valid || at >= self.floor),
+            None => at >= self.floor,
         }
-        if !self.prefetch_begun {
-            self.prefetch_begun = true;
-            self.prefetch_after = None;
-            return Some(0);
-        }
-        if self.hits < PREFETCH_HITS {
-            return None;
-        }
-        self.prefetch_after.take()
     }
 }
 

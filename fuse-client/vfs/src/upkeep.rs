@@ -3,6 +3,7 @@
 //! - this file: follows the session; `adopt`: goes on in a new session
 //! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
 //! - `queries`: others want a delegated file's attributes; `reclaim`: takes delegations again for unflushed data
+//! - `revalidate`: checks the versions of open files that the leader has stopped tracking
 //! - `segments`: deletes dead segments, compacts sparse ones
 //! - `feature_version`: notices the versions that change how small data is stored
 //! - `activity`: reports throughput and unflushed data to the leader
@@ -15,6 +16,7 @@ mod feature_version;
 mod queries;
 mod recalls;
 mod reclaim;
+mod revalidate;
 mod segments;
 mod space;
 
@@ -64,6 +66,9 @@ impl Upkeep {
         runtime.spawn(upkeep.clone().run_abandoned(unnamed));
         runtime.spawn(upkeep.clone().run_calls());
         cx.spawn_until_stop(upkeep.clone().run_activity());
+        cx.spawn_until_stop(upkeep.clone().run_revalidation());
+        let coherence = cx.coherence.clone();
+        cx.spawn_until_stop(async move { coherence.inodes.run_extent_eviction().await });
         // A mirror's mounts clean up its own bucket, from which nobody else deletes.
         // It may get that bucket later.
         let has_replica = data.store().second_bucket().is_some() || cx.session().welcome().mirror;
@@ -123,7 +128,9 @@ impl Upkeep {
     /// changes, and nothing was missed.
     fn forget_if_cut_off(self: Arc<Self>) {
         self.cx.runtime.clone().spawn(async move {
-            sleep(KERNEL_LIFETIME_MAX).await;
+            // A broken connection gets as long as a silent one, so that an election can end in time.
+            let granted = self.cx.session().granted_lease_left();
+            sleep(granted + KERNEL_LIFETIME_MAX).await;
             if !self.cx.trusted() {
                 self.cx.coherence.kernel_forgets_all();
                 // No refresh can succeed without the leader.
@@ -172,6 +179,8 @@ impl Upkeep {
                 return;
             }
             tracing::error!(%why, "the session was lost; starting a new one");
+            // Cached writes may be lost with it, and the next session may find another history.
+            self.cx.coherence.discard_all();
             let mut last = session;
             loop {
                 let Some(renewed) = self.renew(&last).await else {

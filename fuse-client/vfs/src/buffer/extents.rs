@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use blockstore::{FrameNumber, FrameRange};
 use bytes::Bytes;
@@ -10,8 +11,9 @@ use heliofs_proto::v1;
 
 use super::runs::reaching;
 
-/// Extents kept per file; beyond that all are forgotten, since they can be fetched again.
-const EXTENTS_MAX: usize = 1 << 16;
+/// The memory of an extent and of a known range, in trees whose nodes are half full.
+const EXTENT_BYTES: usize = 160;
+const RANGE_BYTES: usize = 32;
 
 /// Where a part of a file's bytes comes from.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,9 +40,24 @@ pub struct Part {
 /// The extents of a file, as far as they were fetched.
 #[derive(Debug, Default)]
 pub struct ExtentMap {
-    extents: BTreeMap<u64, v1::Extent>,
+    extents: BTreeMap<u64, Cached>,
     /// Start → end of the ranges for which `extents` is complete; disjoint, not touching.
     known: BTreeMap<u64, u64>,
+    /// The memory of `extents`.
+    extent_bytes: usize,
+    /// The offset at which the next eviction goes on.
+    hand: u64,
+}
+
+#[derive(Debug)]
+struct Cached {
+    extent: v1::Extent,
+    /// A read has used it since the hand last passed it.
+    is_used: AtomicBool,
+}
+
+fn bytes_of(extent: &v1::Extent) -> usize {
+    EXTENT_BYTES + extent.inline_bytes.len()
 }
 
 /// The part of an extent inside `range`; `None` when there is none.
@@ -69,19 +86,15 @@ fn clip(extent: &v1::Extent, range: &Range<u64>) -> Option<v1::Extent> {
 impl ExtentMap {
     /// Forgets everything.
     pub fn clear(&mut self) {
-        self.extents.clear();
-        self.known.clear();
+        *self = Self::default();
     }
 
     /// Takes a page that is complete for `range`.
     pub fn insert_page(&mut self, range: Range<u64>, extents: &[v1::Extent]) {
-        if self.extents.len() + extents.len() > EXTENTS_MAX {
-            self.clear();
-        }
         self.remove(&range);
         for extent in extents {
             if let Some(part) = clip(extent, &range) {
-                self.extents.insert(part.offset, part);
+                self.put(part);
             }
         }
         self.learn(range);
@@ -91,7 +104,7 @@ impl ExtentMap {
     pub fn overlay(&mut self, extent: &v1::Extent) {
         let range = extent.offset..extent.offset.saturating_add(extent.length);
         self.remove(&range);
-        self.extents.insert(extent.offset, extent.clone());
+        self.put(extent.clone());
         self.learn(range);
     }
 
@@ -101,13 +114,73 @@ impl ExtentMap {
         self.learn(size..u64::MAX);
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.extent_bytes + self.known.len() * RANGE_BYTES
+    }
+
+    /// Frees about `bytes` with the CLOCK algorithm. What is known of the `wanted` ranges stays.
+    pub(crate) fn evict(&mut self, bytes: usize, wanted: &[Range<u64>]) {
+        let target = self.bytes().saturating_sub(bytes);
+        // The first turn may only clear the marks.
+        for _ in 0..2 * self.extents.len() {
+            if self.bytes() < target + EXTENT_BYTES {
+                break;
+            }
+            let next = self.extents.range(self.hand..).next();
+            let Some((&offset, cached)) = next.or_else(|| self.extents.first_key_value()) else {
+                break;
+            };
+            self.hand = offset.saturating_add(1);
+            if cached.is_used.swap(false, Ordering::Relaxed) {
+                continue;
+            }
+            // The holes around it go too, or they would pile up as known ranges.
+            let before = self.extents.range(..offset).next_back();
+            let start = before.map_or(0, |(from, it)| from + it.extent.length);
+            let after = self.extents.range(self.hand..).next();
+            let end = after.map_or(u64::MAX, |(from, _)| *from);
+            if !wanted.iter().any(|it| it.start < end && start < it.end) {
+                self.take(offset);
+                self.unlearn(start..end);
+            }
+        }
+    }
+
+    fn put(&mut self, extent: v1::Extent) {
+        self.extent_bytes += bytes_of(&extent);
+        let (offset, is_used) = (extent.offset, AtomicBool::new(false));
+        let replaced = self.extents.insert(offset, Cached { extent, is_used });
+        self.extent_bytes -= replaced.map_or(0, |it| bytes_of(&it.extent));
+    }
+
+    fn take(&mut self, offset: u64) {
+        let taken = self.extents.remove(&offset);
+        self.extent_bytes -= taken.map_or(0, |it| bytes_of(&it.extent));
+    }
+
+    fn unlearn(&mut self, range: Range<u64>) {
+        while let Some((&from, &to)) = self.known.range(..range.end).next_back()
+            && to > range.start
+        {
+            self.known.remove(&from);
+            if from < range.start {
+                self.known.insert(from, range.start);
+            }
+            if range.end < to {
+                self.known.insert(range.end, to);
+            }
+        }
+    }
+
     fn learn(&mut self, range: Range<u64>) {
         if range.is_empty() {
             return;
         }
         let (mut start, mut end) = (range.start, range.end);
-        let touches = |_: &u64, to: &mut u64| *to >= range.start;
-        for (from, to) in self.known.extract_if(..=range.end, touches) {
+        while let Some((&from, &to)) = self.known.range(..=range.end).next_back()
+            && to >= range.start
+        {
+            self.known.remove(&from);
             start = start.min(from);
             end = end.max(to);
         }
@@ -118,13 +191,14 @@ impl ExtentMap {
         if range.is_empty() {
             return;
         }
-        if let Some((_, before)) = self.extents.range(..range.start).next_back()
+        if let Some((_, Cached { extent: before, .. })) =
+            self.extents.range(..range.start).next_back()
             && before.offset + before.length > range.start
         {
             self.replace(&before.clone(), range);
         }
         let inside = self.extents.range(range.clone());
-        let inside: Vec<_> = inside.map(|(_, extent)| extent.clone()).collect();
+        let inside: Vec<_> = inside.map(|(_, it)| it.extent.clone()).collect();
         for extent in inside {
             self.replace(&extent, range);
         }
@@ -132,10 +206,10 @@ impl ExtentMap {
 
     /// Puts what is left of `extent` outside `range` in its place.
     fn replace(&mut self, extent: &v1::Extent, range: &Range<u64>) {
-        self.extents.remove(&extent.offset);
+        self.take(extent.offset);
         for outside in [0..range.start, range.end..u64::MAX] {
             if let Some(part) = clip(extent, &outside) {
-                self.extents.insert(part.offset, part);
+                self.put(part);
             }
         }
     }
@@ -145,9 +219,12 @@ impl ExtentMap {
     /// An encrypted inline extent appears as a frame that cannot be read. To get its content, pass
     /// it through [`blockstore::SegmentStore::decrypt_inline`] before you insert it.
     pub fn plan(&self, range: Range<u64>) -> Result<Vec<Part>, u64> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
         let known = self.known.range(..=range.start).next_back();
         let known_to = known.map_or(0, |(_, &to)| to);
-        if known_to <= range.start && range.start < range.end {
+        if known_to <= range.start {
             return Err(range.start);
         }
         if known_to < range.end {
@@ -155,10 +232,11 @@ impl ExtentMap {
         }
         let mut parts = Vec::new();
         let mut at = range.start;
-        for (_, extent) in reaching(&self.extents, range.clone()) {
+        for (_, Cached { extent, is_used }) in reaching(&self.extents, range.clone()) {
             let Some(part) = clip(extent, &range) else {
                 continue;
             };
+            is_used.store(true, Ordering::Relaxed);
             push_hole(&mut parts, at, part.offset);
             at = part.offset + part.length;
             parts.push(Part {
@@ -182,7 +260,7 @@ impl ExtentMap {
 
     /// The encrypted inline extent of a `part` that [`Self::plan`] has just returned, cut to it.
     pub(crate) fn encrypted(&self, part: &Part) -> Option<v1::Extent> {
-        let (_, extent) = self.extents.range(..=part.offset).next_back()?;
+        let (_, Cached { extent, .. }) = self.extents.range(..=part.offset).next_back()?;
         if !extent.is_encrypted_inline() {
             return None;
         }
@@ -272,7 +350,41 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_read_at_the_end_of_a_file_needs_no_extents() {
+        assert_eq!(ExtentMap::default().plan(500..500), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn eviction_spares_the_extents_in_use() {
+        let mut map = ExtentMap::default();
+        let extents: Vec<_> = (0..100).map(|it| extent(it * 10, 5, 7)).collect();
+        map.insert_page(0..u64::MAX, &extents);
+        map.plan(20..25).unwrap();
+        map.evict(map.bytes() / 2, &[]);
+        assert_eq!(map.extents.len(), 50);
+        assert_eq!(map.plan(0..5), Err(0));
+        assert!(map.plan(20..25).is_ok() && map.plan(600..2000).is_ok());
+    }
+
     proptest! {
+        #[test]
+        fn an_evicted_extent_is_never_taken_for_a_hole(steps in proptest::collection::vec((0u64..200, 1u64..30, 0usize..400), 1..40)) {
+            let (mut map, mut whole) = (ExtentMap::default(), ExtentMap::default());
+            map.truncate(0);
+            whole.truncate(0);
+            for (segment, (offset, length, bytes)) in (1u64..).zip(steps) {
+                map.overlay(&extent(offset, length, segment));
+                whole.overlay(&extent(offset, length, segment));
+                map.evict(bytes, &[]);
+            }
+            prop_assert_eq!(map.extent_bytes, map.extents.len() * EXTENT_BYTES);
+            for at in 0..240 {
+                let found = map.plan(at..at + 3);
+                prop_assert!(found.is_err() || found == whole.plan(at..at + 3));
+            }
+        }
+
         /// Every byte is named after the command that wrote it last.
         #[test]
         fn overlays_and_cuts_agree_with_an_array(steps in proptest::collection::vec((0u64..200, 1u64..60, any::<bool>()), 1..40)) {

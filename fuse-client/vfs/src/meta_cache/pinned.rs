@@ -4,7 +4,6 @@
 //! may predate operations that are still queued.
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use heliofs_proto::ids::Position;
@@ -53,8 +52,8 @@ impl Pins {
         let cache = MetaCache {
             shards: cache.shards.clone(),
             generation: cache.generation.clone(),
-            dentries: cache.dentries.clone(),
-            dentries_max: cache.dentries_max,
+            memory: cache.memory.clone(),
+            waste: cache.waste.clone(),
         };
         Self { cache, names: 0 }
     }
@@ -130,8 +129,7 @@ impl MetaCache {
     fn forget_names(&self, shard: &mut Shard, ino: u64, floor: Position) {
         if let Some(node) = shard.nodes.get_mut(&ino) {
             let dir = node.directory();
-            self.dentries
-                .fetch_sub(dir.entries.len(), Ordering::Relaxed);
+            self.memory.free(dir.bytes());
             *dir = Dir::since(dir.newest().max(floor));
         }
     }

@@ -24,6 +24,12 @@ fn invalidate(cache: &MetaCache, ino: u64, seq: u64, what: impl FnOnce(&mut v1::
     cache.invalidate(&invalidation);
 }
 
+fn assert_within_limit(cache: &MetaCache) {
+    let bytes: usize = cache.bytes_by_tick().values().sum();
+    assert_eq!(bytes, cache.memory.bytes.load(Ordering::Relaxed));
+    assert!(bytes <= cache.memory.bytes_max);
+}
+
 fn unknown(prefetch: Option<u64>) -> Found {
     Found::Unknown { prefetch }
 }
@@ -150,7 +156,7 @@ fn misses_ask_for_a_prefetch_once_and_again_when_it_paid() {
     assert_eq!(cache.lookup(1, b"y"), unknown(Some(0)));
     assert_eq!(cache.lookup(1, b"z"), unknown(None));
     cache.prefetched(1, Some(600));
-    for _ in 0..PREFETCH_HITS {
+    for _ in 0..prefetch::PREFETCH_HITS {
         cache.lookup(1, b"a");
     }
     assert_eq!(cache.lookup(1, b"x"), unknown(None));
@@ -166,7 +172,7 @@ fn too_many_names_drop_the_oldest_directories() {
             cache.put_name(now, dir, &name(&format!("n{entry}")), 1000, at(dir));
         }
     }
-    assert!(cache.dentries.load(Ordering::Relaxed) <= 100);
+    assert_within_limit(&cache);
     assert!(matches!(cache.lookup(1, b"n0"), Found::Unknown { .. }));
 }
 
@@ -230,4 +236,116 @@ fn the_attributes_of_each_page_of_bare_names_are_asked_for_once() {
     let asked = ["600", "522", "521", "10", "1099", "unknown"];
     let pages = asked.map(|name| cache.take_bare_page(1, name.as_bytes()));
     assert_eq!(pages, [Some(521), None, Some(9), None, Some(1033), None]);
+}
+
+#[test]
+fn a_directory_that_exceeds_the_cache_keeps_the_names_in_use() {
+    let cache = MetaCache::new(10_000, 100);
+    let now = cache.generation();
+    cache.put_new_directory(now, 1, at(1));
+    cache.put_name(now, 1, &name("hot"), 5, at(1));
+    cache.put_attr(now, &attr(5, 0), at(1));
+    for entry in 0..1000 {
+        cache.put_name(now, 1, &name(&entry.to_string()), 6, at(9));
+        assert!(matches!(cache.lookup(1, b"hot"), Found::Attr(..)));
+    }
+    assert_within_limit(&cache);
+    assert!(cache.has_name(1, b"950", 6));
+    assert!(cache.is_fresh(5, at(1), Some((1, b"hot"))));
+    // A slow reply cannot replace an evicted name, but it still updates one that has stayed.
+    cache.put_name(now, 1, &name("0"), 0, at(8));
+    assert!(matches!(cache.lookup(1, b"0"), Found::Unknown { .. }));
+    cache.put_name(now, 1, &name("hot"), 0, at(8));
+    assert_eq!(cache.lookup(1, b"hot"), Found::Absent(at(8)));
+}
+
+#[test]
+fn long_names_and_extended_attributes_count_with_their_bytes() {
+    let cache = MetaCache::new(0, 100);
+    let (now, long) = (cache.generation(), name(&"n".repeat(255)));
+    for ino in 1..=90 {
+        cache.put_name(now, ino, &long, 5, at(1));
+        for bytes in [10, 1000] {
+            cache.put_xattr(now, ino, &name("x"), Some(vec![0; bytes].into()), at(1));
+        }
+        assert_within_limit(&cache);
+    }
+    assert!(cache.xattr(1, b"x").is_none() && !cache.has_name(1, &long, 5));
+    assert!(cache.xattr(90, b"x").is_some() && cache.has_name(90, &long, 5));
+    invalidate(&cache, 90, 2, |it| (it.xattr, it.all_names) = (true, true));
+    (100..2000).for_each(|ino| cache.put_attr(now, &attr(ino, 0), at(3)));
+    assert_eq!(cache.memory.bytes.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn the_version_of_the_kernels_pages_outlasts_eviction_but_not_a_promotion() {
+    let (cache, now) = cache();
+    cache.put_attr(now, &attr(5, 1), at(3));
+    cache.keep_pages(5, 3);
+    cache.retain_pages(5);
+    (100..20_000).for_each(|ino| cache.put_attr(now, &attr(ino, 0), at(3)));
+    assert!(cache.attr(5).is_none() && cache.keep_pages(5, 3));
+    let promoted = Position {
+        epoch: Epoch(1),
+        seq: 3,
+    };
+    cache.put_attr(now, &attr(5, 1), promoted);
+    assert!(!cache.keep_pages(5, 3));
+    cache.release_pages(5);
+    assert!(!cache.has_pages(5, 3));
+}
+
+/// Looks files up as a mount does, in directories of 500. Returns the number of misses and that of
+/// prefetched entries.
+fn look_up(cache: &MetaCache, files: impl Iterator<Item = u64>) -> (usize, usize) {
+    let (now, mut misses, mut prefetched) = (cache.generation(), 0, 0);
+    let fetch = |file: u64| {
+        let (name, ino) = (name(&file.to_string()), (1 << 40) + file);
+        cache.put_attr(now, &attr(ino, 0), at(1));
+        cache.put_name(now, file / 500, &name, ino, at(1));
+        v1::DirEntry {
+            name,
+            ..Default::default()
+        }
+    };
+    for file in files {
+        let parent = file / 500;
+        let Found::Unknown { prefetch } = cache.lookup(parent, file.to_string().as_bytes()) else {
+            continue;
+        };
+        misses += 1;
+        fetch(file);
+        if prefetch.is_some() {
+            cache.prefetch_begins();
+            let page: Vec<_> = (parent * 500..(parent + 1) * 500).map(fetch).collect();
+            cache.prefetch_brought(parent, &page);
+            cache.prefetched(parent, None);
+            prefetched += page.len();
+        }
+    }
+    (misses, prefetched)
+}
+
+#[test]
+fn shuffled_lookups_prefetch_little_and_ordered_ones_resume_prefetching() {
+    for files in [600_000, 20_000_000] {
+        let cache = MetaCache::new(100_000, 100_000);
+        let shuffled = (0..100_000u64).map(|it| it * 2_654_435_761 % files);
+        let (_, prefetched) = look_up(&cache, shuffled);
+        assert!(
+            prefetched < prefetch::UNUSED_MAX + 2 * 100_000,
+            "{prefetched}"
+        );
+        let (misses, _) = look_up(&cache, files..files + 50_000);
+        assert!(misses < 4000, "{misses}");
+    }
+}
+
+#[test]
+fn a_few_misses_do_not_prefetch_a_directory_that_others_keep_changing() {
+    let (cache, now) = cache();
+    cache.put_attr(now, &attr(1, 0), at(1));
+    invalidate(&cache, 1, 2, |it| it.all_names = true);
+    let first = (1..20).find(|_| cache.lookup(1, b"x") == unknown(Some(0)));
+    assert_eq!(first, Some(8));
 }

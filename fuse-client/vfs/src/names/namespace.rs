@@ -137,6 +137,7 @@ impl Names {
 
     /// Fetches a page of a directory into the cache, in the background.
     fn prefetch(self: &Arc<Self>, parent: u64, after: u64) {
+        self.cx.coherence.cache.prefetch_begins();
         let names = self.clone();
         self.cx.runtime.spawn(async move {
             let cache = &names.cx.coherence.cache;
@@ -146,11 +147,13 @@ impl Names {
             let next = match page.await {
                 Ok((page, at)) => {
                     names.cx.keep_page(generation, parent, &page, at);
+                    cache.prefetch_brought(parent, &page.entries);
                     names.expect_opens(parent, after, &page);
                     next_cookie(&page)
                 }
                 Err(error) => {
                     tracing::debug!(parent, %error, "cannot prefetch a directory");
+                    cache.prefetch_brought(parent, &[]);
                     None
                 }
             };

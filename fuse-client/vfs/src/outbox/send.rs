@@ -9,7 +9,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, change};
-use meta_client::{ClientError, Session, Watcher};
+use meta_client::{ClientError, Session};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{BATCH, Outbox, WAIT_MAX};
@@ -350,7 +350,7 @@ impl Outbox {
                 tracing::error!(path, change, %errno, "a deferred operation was acknowledged but did not take effect");
             });
         }
-        self.cx.coherence.forget_all();
+        self.cx.coherence.discard_all();
         self.cx.coherence.ahead.wake();
     }
 }

@@ -10,6 +10,8 @@ use heliofs_proto::clock::BootInstant;
 pub struct Lease {
     base: BootInstant,
     until_nanos: AtomicU64,
+    /// The same, but a revocation leaves it as it is.
+    granted_nanos: AtomicU64,
 }
 
 impl Lease {
@@ -18,6 +20,7 @@ impl Lease {
         Self {
             base,
             until_nanos: AtomicU64::new(0),
+            granted_nanos: AtomicU64::new(0),
         }
     }
 
@@ -26,6 +29,7 @@ impl Lease {
     pub fn extend(&self, sent: BootInstant, length: Duration) {
         let until = sent.saturating_duration_since(self.base) + length;
         let nanos = u64::try_from(until.as_nanos()).unwrap_or(u64::MAX);
+        self.granted_nanos.fetch_max(nanos, Ordering::AcqRel);
         self.until_nanos.fetch_max(nanos, Ordering::AcqRel);
     }
 
@@ -36,8 +40,12 @@ impl Lease {
 
     /// How much longer it is live; zero when it is over.
     pub fn left(&self) -> Duration {
+        self.time_until(&self.until_nanos)
+    }
+
+    fn time_until(&self, nanos: &AtomicU64) -> Duration {
         let now = self.base.elapsed().as_nanos();
-        let until = u128::from(self.until_nanos.load(Ordering::Acquire));
+        let until = u128::from(nanos.load(Ordering::Acquire));
         Duration::from_nanos(u64::try_from(until.saturating_sub(now)).unwrap_or(u64::MAX))
     }
 
@@ -50,6 +58,15 @@ impl Lease {
     pub fn valid_at(&self, now: BootInstant) -> bool {
         let now = now.saturating_duration_since(self.base).as_nanos();
         now < u128::from(self.until_nanos.load(Ordering::Acquire))
+    }
+}
+
+impl super::Session {
+    /// How much longer the last lease would last if a broken connection had not ended it early.
+    #[doc(hidden)]
+    pub fn granted_lease_left(&self) -> Duration {
+        let lease = &self.shared().lease;
+        lease.time_until(&lease.granted_nanos)
     }
 }
 

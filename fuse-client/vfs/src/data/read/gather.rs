@@ -24,6 +24,10 @@ use crate::outbox::Outbox;
 /// Extents per request when a part of the file isn't known.
 const PAGE_EXTENTS: u32 = 1024;
 
+/// The same for the first request of a read while the cache is full. A random reader would use
+/// little of a large page before its eviction, and read-ahead fetches those of a sequential one.
+const PAGE_EXTENTS_MIN: u32 = 16;
+
 /// Attempts to get an answer that is not older than what is known already; every one waits for the newest position.
 const FETCHES_MAX: usize = 16;
 
@@ -163,10 +167,12 @@ impl Reader {
             match gathered {
                 Err(error) if error.kind().may_have_moved() && !refreshed => {
                     refreshed = true;
-                    file.inode.lock().forget();
+                    file.inode.discard_content();
                 }
                 // The volume has moved to another region meanwhile, and this one's bucket may be gone.
-                Err(_) if !Arc::ptr_eq(&store, &self.storage.store()) => file.inode.lock().forget(),
+                Err(_) if !Arc::ptr_eq(&store, &self.storage.store()) => {
+                    file.inode.discard_content()
+                }
                 Err(error) => {
                     let (ino, why) = (file.inode.ino, error.clone());
                     self.cx.log_of(ino, move |path| {
@@ -188,6 +194,7 @@ impl Reader {
         // A read over many small extents takes many pages; only those that bring nothing new are counted.
         let mut unknown_from = 0;
         let mut in_vain = 0;
+        let mut wanted = None;
         while in_vain < FETCHES_MAX {
             at_end::follow(&self.cx, inode, &mut inode.lock());
             let from = match plan(&inode.lock(), offset, length) {
@@ -196,7 +203,14 @@ impl Reader {
             };
             in_vain = if from > unknown_from { 0 } else { in_vain + 1 };
             unknown_from = unknown_from.max(from);
-            self.fetch_extents(inode, from).await?;
+            let is_full = self.cx.coherence.inodes.is_extent_cache_full();
+            let extents_max = if is_full && wanted.is_none() {
+                PAGE_EXTENTS_MIN
+            } else {
+                PAGE_EXTENTS
+            };
+            wanted.get_or_insert_with(|| inode.want_extents(offset..offset.saturating_add(length)));
+            self.fetch_page(inode, from, extents_max).await?;
         }
         self.cx.log_of(inode.ino, move |path| {
             tracing::error!(
@@ -210,15 +224,18 @@ impl Reader {
 
     /// Asks the server for a page of extents from `from` on; an answer that is older than what is known is dropped.
     pub(crate) async fn fetch_extents(&self, inode: &Inode, from: u64) -> FsResult<()> {
+        self.fetch_page(inode, from, PAGE_EXTENTS).await
+    }
+
+    async fn fetch_page(&self, inode: &Inode, from: u64, extents_max: u32) -> FsResult<()> {
         self.outbox.settled(&[inode.ino]).await?;
         let session = self.cx.session();
         let (page, at) = session
-            .get_extents(Ino(inode.ino), from, u64::MAX - from, PAGE_EXTENTS)
+            .get_extents(Ino(inode.ino), from, u64::MAX - from, extents_max)
             .await?;
         let attr = page.attr.ok_or(Errno::IO)?;
         self.storage.store().note_elsewhere(&page.elsewhere);
-        let mut state = inode.lock();
-        state.learn(&attr, at, from..page.complete_to, &page.extents);
+        inode.fetched(&attr, at, from..page.complete_to, &page.extents);
         Ok(())
     }
 

@@ -31,6 +31,7 @@ impl Refresher {
         flags: i32,
         can_map_direct: bool,
     ) -> Caching {
+        self.cx.coherence.cache.retain_pages(ino);
         let (mode, now) = (flags & libc::O_ACCMODE, Instant::now());
         // The kernel would cache an append where it believes the end to be.
         let appends = mode == libc::O_WRONLY

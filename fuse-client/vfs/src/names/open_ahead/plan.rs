@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::waste::Waste;
+
 /// Requests that begin together, so that they share a task and a frame.
 const BATCH: usize = 16;
 
@@ -73,7 +75,7 @@ struct Run {
     /// Since the last hit.
     misses: usize,
     misses_for_batch: usize,
-    wasted: usize,
+    wasted: Waste,
 }
 
 impl Default for Run {
@@ -84,7 +86,7 @@ impl Default for Run {
             hits: 0,
             misses: 0,
             misses_for_batch: MISSES_TO_BEGIN,
-            wasted: 0,
+            wasted: Waste::new(WASTED_MAX, WASTED_PER_HIT),
         }
     }
 }
@@ -144,7 +146,7 @@ impl Plan {
             return Vec::new();
         };
         run.ahead.remove(skipped);
-        run.wasted = run.wasted.saturating_sub(WASTED_PER_HIT);
+        run.wasted.hit();
         (run.misses, run.misses_for_batch) = (0, 1);
         run.hits += 1;
         if run.hits < HITS_PER_BATCH {
@@ -202,11 +204,11 @@ impl Plan {
     ) -> Vec<Request> {
         let (run, cursor, mut batch) = (&mut self.run, &mut self.cursor, Vec::new());
         let excess = (run.ahead.len() + BATCH).saturating_sub(AHEAD_MAX);
-        if excess > skipped || run.wasted + excess > WASTED_MAX {
+        if excess > skipped || !run.wasted.allows(excess) {
             return batch;
         }
         run.ahead.drain(..excess);
-        run.wasted += excess;
+        run.wasted.add(excess);
         run.hits = 0;
         for _ in 0..EXAMINED_MAX {
             let Some(Page { files, .. }) = self.pages.get_mut(cursor.page) else {

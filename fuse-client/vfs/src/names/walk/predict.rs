@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::waste::Waste;
+
 /// How many directories ahead of the program are listed, and the most listings that it can save up.
 const AHEAD_MAX: usize = 64;
 
@@ -90,7 +92,7 @@ pub(in crate::names) struct Walk {
     /// Listings that were earned and not requested yet.
     credit: usize,
     /// Requests that entered directories have not made up for.
-    unused: usize,
+    unused: Waste,
 }
 
 impl Default for Walk {
@@ -104,7 +106,7 @@ impl Default for Walk {
             last: None,
             followed: 0,
             credit: 0,
-            unused: 0,
+            unused: Waste::new(2 * AHEAD_MAX, EARNED_MIN),
         }
     }
 }
@@ -123,10 +125,11 @@ impl Walk {
         self.last = Some(now);
         let listed = if let Some(expected) = self.remove(ino) {
             self.followed = self.followed.saturating_add(1);
-            self.unused = self.unused.saturating_sub(EARNED_MIN);
-            let earned = match self.unused + self.credit > 2 * AHEAD_MAX {
-                true => EARNED_MIN,
-                false => GROWTH.saturating_pow(self.followed).min(EARNED_MAX),
+            self.unused.hit();
+            let earned = if self.unused.allows(self.credit) {
+                GROWTH.saturating_pow(self.followed).min(EARNED_MAX)
+            } else {
+                EARNED_MIN
             };
             self.credit = (self.credit + earned).min(AHEAD_MAX);
             self.position = expected.rank;
@@ -211,7 +214,7 @@ impl Walk {
                 && expected.listed.is_none()
             {
                 self.credit -= 1;
-                self.unused += 1;
+                self.unused.add(1);
                 let recalls =
                     is_long && expected.found == Found::ByProgram && requests.len() < RECALLED_MAX;
                 let done = expected.listed.insert(CancellationToken::new()).clone();

@@ -1,0 +1,86 @@
+//! Decides when lookups that miss fetch a page of their directory.
+//!
+//! All directories share one measure of success. A shuffled pass over a large dataset misses twice
+//! in every directory, and uses almost nothing of a page before it is evicted.
+
+use heliofs_proto::v1;
+
+use super::{Dir, MetaCache, PREFETCH_ENTRIES};
+use crate::waste::Waste;
+
+/// Misses in one directory before its entries are fetched ahead.
+const PREFETCH_MISSES: u32 = 2;
+
+/// The same in a busy directory. Many clients that each publish a file there must not list it.
+const PREFETCH_MISSES_IF_BUSY: u32 = 8;
+
+/// Hits that one prefetched page must have earned before the next page is worth fetching.
+pub(super) const PREFETCH_HITS: u32 = 64;
+
+const PAGE: usize = PREFETCH_ENTRIES as usize;
+
+/// Enough for an interpreter or a compiler, which uses a few files in each of many directories.
+pub(super) const UNUSED_MAX: usize = 32 * PAGE;
+
+/// An entry takes about 100 bytes on the wire, so prefetching adds at most 400 to a lookup.
+const ENTRIES_PER_HIT: usize = 4;
+
+/// Misses pay for an occasional page, which finds out whether the access pattern has changed.
+const ENTRIES_PER_MISS: usize = 1;
+
+pub(super) fn no_waste() -> Waste {
+    Waste::new(UNUSED_MAX, ENTRIES_PER_HIT)
+}
+
+impl MetaCache {
+    /// Counts a miss. Returns the cookie after which to prefetch, if it is time to.
+    pub(super) fn missed(&self, dir: &mut Dir) -> Option<u64> {
+        let mut waste = self.waste.lock();
+        waste.forgive(ENTRIES_PER_MISS);
+        dir.misses = dir.misses.saturating_add(1);
+        let needed = if dir.is_busy {
+            PREFETCH_MISSES_IF_BUSY
+        } else {
+            PREFETCH_MISSES
+        };
+        if dir.misses < needed || !waste.allows(PAGE) {
+            return None;
+        }
+        if !dir.prefetch_begun {
+            dir.prefetch_begun = true;
+            dir.prefetch_after = None;
+            return Some(0);
+        }
+        if dir.hits < PREFETCH_HITS {
+            return None;
+        }
+        dir.prefetch_after.take()
+    }
+
+    /// Counts a full page as unused until [`Self::prefetch_brought`] has its size.
+    pub(crate) fn prefetch_begins(&self) {
+        self.waste.lock().add(PAGE);
+    }
+
+    /// A prefetch has put these entries of `parent` into the cache.
+    pub(crate) fn prefetch_brought(&self, parent: u64, entries: &[v1::DirEntry]) {
+        let absent = PAGE.saturating_sub(entries.len());
+        self.waste.lock().forgive(absent);
+        let mut shard = self.lock_shard(parent);
+        let Some(dir) = shard.dir(parent) else { return };
+        for entry in entries {
+            if let Some(dentry) = dir.entries.get_mut(&entry.name) {
+                dentry.is_unused = true;
+            }
+        }
+    }
+
+    /// A prefetch of `ino` ended; go on after `after` when misses ask for it, or never (`None`).
+    pub fn prefetched(&self, ino: u64, after: Option<u64>) {
+        if let Some(dir) = self.lock_shard(ino).dir(ino) {
+            dir.prefetch_after = after;
+            dir.hits = 0;
+            dir.misses = 0;
+        }
+    }
+}
