@@ -1,6 +1,9 @@
-//! What is true of a volume after every command. For tests and for checks of volumes in use, which hold a part of the inodes and
-//! segments in memory at a time.
+//! What is true of a volume after every command, for tests and for checks of volumes in use.
 //!
+//! A check reads the records once, a window of consecutive inodes at a time. Records that refer to
+//! each other across windows are compared by a `tally`, and read again only if it does not balance.
+//!
+//! - `references`: names the contradictions behind a tally that does not balance
 //! - `namespace`: entries, links, directories, orphans
 //! - `attributes`: symlinks, extended attributes, ACLs
 //! - `content`: extents, segments
@@ -13,14 +16,20 @@ mod content;
 mod inline;
 mod namespace;
 mod quotas;
+mod references;
+mod tally;
+#[cfg(test)]
+mod tests;
 mod usage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
-use heliofs_proto::ids::{Ino, SegmentId, SessionId, VolumeId};
+use heliofs_proto::ids::{Ino, SessionId, VolumeId};
 use heliofs_proto::v1::QuotaKind;
 
+use self::references::References;
 use crate::change::Corruption;
 use crate::digest::Sums;
 use crate::keys::{self, Tag};
@@ -28,16 +37,19 @@ use crate::ops::charge::is_counted;
 use crate::records::{
     CountersRecord, EraseRecord, HeadRecord, InodeRecord, MountRecord, OrphanRecord, QuotaRecord,
     QuotaWalkRecord, Record, RemoveTreeRecord, ReservationsRecord, RetentionRecord,
-    SegmentBlockRecord, SegmentRecord, SessionRecord, SettingsRecord,
+    SegmentBlockRecord, SessionRecord, SettingsRecord,
 };
 use crate::view::View;
 
-/// Checks a whole volume, all in memory. Errors: one sentence per contradiction.
+/// Records that are read at once, and the inodes of a window.
+const PAGE: usize = 1000;
+
+/// Checks a whole volume. Errors: one sentence per contradiction.
 pub fn check(view: &impl View, volume: VolumeId) -> Result<(), Vec<String>> {
-    check_part(view, volume, Part::WHOLE)
+    check_up_to(view, volume, usize::MAX)
 }
 
-/// Which inodes and segments are checked: those whose number leaves `index` when divided by `of`.
+/// A part of a check: see [`check_part`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     /// Below `of`.
@@ -49,42 +61,66 @@ pub struct Part {
 impl Part {
     /// All of them.
     pub const WHOLE: Self = Self { index: 0, of: 1 };
+}
 
-    fn has(self, id: u64) -> bool {
-        id % self.of == self.index
-    }
-
-    fn has_ino(self, ino: Ino) -> bool {
-        self.has(ino.0)
-    }
-
-    /// What there is once per volume is checked with the first part.
-    fn is_first(self) -> bool {
-        self.index == 0
+/// For callers that divide a check. [`check`] needs little memory, so the first part does all of it.
+pub fn check_part(view: &impl View, volume: VolumeId, part: Part) -> Result<(), Vec<String>> {
+    match part.index {
+        0 => check(view, volume),
+        _ => Ok(()),
     }
 }
 
-/// Checks a part of a volume: all parts together find what [`check`] finds. Each goes through all records and holds those of its
-/// inodes and segments, so that memory is bounded by their number. Errors: one sentence per contradiction.
-pub fn check_part(view: &impl View, volume: VolumeId, part: Part) -> Result<(), Vec<String>> {
-    let look = || -> Result<Vec<String>, Corruption> {
-        let records = Records::read(view, volume, part)?;
-        let mut found = Found(Vec::new());
-        namespace::check(view, volume, &records, &mut found)?;
-        attributes::check(&records, &mut found);
-        content::check(view, volume, &records, &mut found)?;
-        if part.is_first() {
-            quotas::check(&records, &mut found);
-            inline::check(view, volume, &mut found)?;
-        }
-        usage::check(&records, &mut found);
-        Ok(found.0)
+/// As [`check`], but names only the first `problems_max` contradictions, and at least one.
+pub fn check_up_to(
+    view: &impl View,
+    volume: VolumeId,
+    problems_max: usize,
+) -> Result<(), Vec<String>> {
+    let mut found = Found {
+        problems: Vec::new(),
+        max: problems_max.max(1),
     };
-    match look() {
-        Ok(found) if found.is_empty() => Ok(()),
-        Ok(found) => Err(found),
-        Err(damage) => Err(vec![damage.to_string()]),
+    if let Err(damage) = check_all(view, volume, &mut found) {
+        found.problems.insert(0, damage.to_string());
+        found.problems.truncate(found.max);
     }
+    if found.problems.is_empty() {
+        Ok(())
+    } else {
+        Err(found.problems)
+    }
+}
+
+fn check_all(view: &impl View, volume: VolumeId, found: &mut Found) -> Result<(), Corruption> {
+    let mut records = Records::read(view, volume)?;
+    let mut references = References::default();
+    let mut ancestors = namespace::Ancestors::default();
+    let mut extent_bytes = 0;
+    let mut next = Some(keys::tag_range(volume, Tag::Inode).0);
+    while let Some(from) = next {
+        next = records.read_window(view, volume, &from)?;
+        namespace::check(
+            view,
+            volume,
+            &records,
+            &mut references,
+            &mut ancestors,
+            found,
+        )?;
+        attributes::check(&records, found);
+        extent_bytes += content::check(view, volume, &records, &mut references, found)?;
+        usage::check_inodes(&records, found);
+    }
+    records.segments_count =
+        content::check_segments(view, volume, &records, &mut references, found)?;
+    quotas::check(&records, found);
+    inline::check(view, volume, found)?;
+    usage::check(&records, extent_bytes, found);
+    for problem in crate::ops::reserve::audit(view, volume)? {
+        found.expect(false, || problem);
+    }
+    references.explain(view, volume, found)
 }
 
 /// The digest of a volume, computed from its records: what the sums that were kept up to date must be equal to.
@@ -98,24 +134,59 @@ pub fn recomputed_digest(view: &impl View, volume: VolumeId) -> Result<Sums, Cor
 }
 
 /// Contradictions found so far.
-struct Found(Vec<String>);
+struct Found {
+    problems: Vec<String>,
+    max: usize,
+}
 
 impl Found {
     /// `holds` must be true; otherwise `what` says what is wrong.
     fn expect(&mut self, holds: bool, what: impl FnOnce() -> String) {
-        if !holds {
-            self.0.push(what());
+        if !holds && !self.is_full() {
+            self.problems.push(what());
         }
+    }
+
+    fn is_full(&self) -> bool {
+        self.problems.len() >= self.max
     }
 }
 
-/// What is held of one volume: of inodes and segments those of a part. Entries and extents are gone through as they are needed.
+/// A range of inode numbers. The first and the last window are open, so that every key is in one.
+#[derive(Clone, Copy, Default)]
+struct Window {
+    after: Option<Ino>,
+    last: Option<Ino>,
+}
+
+impl Window {
+    fn inos(self) -> (Bound<Ino>, Bound<Ino>) {
+        (
+            self.after.map_or(Bound::Unbounded, Bound::Excluded),
+            self.last.map_or(Bound::Unbounded, Bound::Included),
+        )
+    }
+
+    /// The records of a tag that belong to these inodes.
+    fn keys(self, volume: VolumeId, tag: Tag) -> (Bytes, Bytes) {
+        let (from, to) = keys::tag_range(volume, tag);
+        let end_of = |ino: Ino| keys::number_range(volume, tag, ino.0).1;
+        (
+            self.after.map_or(from, end_of),
+            self.last.map_or(to, end_of),
+        )
+    }
+}
+
+/// What is held of one volume. Inodes, symlinks, attributes, erased ranges and orphans are those of
+/// the window. Entries, extents and segments are read as they are needed.
+#[derive(Default)]
 struct Records {
-    part: Part,
-    /// Of all parts.
+    window: Window,
+    /// Of all windows so far.
     inodes_count: u64,
     segments_count: u64,
-    /// What inodes of all parts add up to for quotas, by kind and id: bytes and inodes. Directories' without those around them.
+    /// What inodes of all windows add up to for quotas, by kind and id: bytes and inodes. Directories' without those around them.
     charged: BTreeMap<(u64, u64), (u64, u64)>,
     head: Option<HeadRecord>,
     settings: Option<SettingsRecord>,
@@ -124,12 +195,11 @@ struct Records {
     symlinks: BTreeMap<Ino, Bytes>,
     xattrs: BTreeMap<(Ino, Bytes), Bytes>,
     erases: BTreeMap<Ino, EraseRecord>,
-    segments: BTreeMap<SegmentId, SegmentRecord>,
-    blocks: BTreeMap<u64, SegmentBlockRecord>,
     orphans: BTreeMap<Ino, OrphanRecord>,
-    remove_trees: BTreeMap<(u64, Ino), RemoveTreeRecord>,
+    /// The tree removals in progress, and the directories that they have yet to empty.
+    intents: BTreeSet<u64>,
+    dismantled: BTreeSet<Ino>,
     sessions: BTreeMap<SessionId, SessionRecord>,
-    reserved: ReservationsRecord,
     replies: BTreeMap<(SessionId, u64), Bytes>,
     /// By kind and id.
     quotas: BTreeMap<(u64, u64), QuotaRecord>,
@@ -137,31 +207,48 @@ struct Records {
 }
 
 impl Records {
-    fn read(view: &impl View, volume: VolumeId, part: Part) -> Result<Self, Corruption> {
-        let mut records = Self {
-            part,
-            inodes_count: 0,
-            segments_count: 0,
-            charged: BTreeMap::new(),
-            head: None,
-            settings: None,
-            counters: CountersRecord::default(),
-            inodes: BTreeMap::new(),
-            symlinks: BTreeMap::new(),
-            xattrs: BTreeMap::new(),
-            erases: BTreeMap::new(),
-            segments: BTreeMap::new(),
-            blocks: BTreeMap::new(),
-            orphans: BTreeMap::new(),
-            remove_trees: BTreeMap::new(),
-            sessions: BTreeMap::new(),
-            reserved: ReservationsRecord::default(),
-            replies: BTreeMap::new(),
-            quotas: BTreeMap::new(),
-            quota_walks: BTreeMap::new(),
-        };
-        each(view, volume, |key, value| records.take(key, value))?;
+    /// Reads what belongs to no window.
+    fn read(view: &impl View, volume: VolumeId) -> Result<Self, Corruption> {
+        let mut records = Self::default();
+        let (start, end) = keys::volume_range(volume);
+        for range in [
+            (start, keys::tag_range(volume, Tag::Inode).0),
+            keys::tag_range(volume, Tag::SegmentBlock),
+            (keys::tag_range(volume, Tag::Orphan).1, end),
+        ] {
+            each_in(view, range, |key, value| records.take(key, value))?;
+        }
         Ok(records)
+    }
+
+    /// Moves the window to the inodes from the key `from` on. Returns where the next one begins.
+    fn read_window(
+        &mut self,
+        view: &impl View,
+        volume: VolumeId,
+        from: &[u8],
+    ) -> Result<Option<Bytes>, Corruption> {
+        self.inodes.clear();
+        self.symlinks.clear();
+        self.xattrs.clear();
+        self.erases.clear();
+        self.orphans.clear();
+        let page = view.scan(from, &keys::tag_range(volume, Tag::Inode).1, PAGE)?;
+        for (key, value) in &page {
+            self.take(key, value)?;
+        }
+        let last = page.get(PAGE - 1).map(|(key, _)| key);
+        let window = Window {
+            after: self.window.last,
+            last: last.map(|key| number(key, 0)).transpose()?.map(Ino),
+        };
+        self.window = window;
+        for tag in [Tag::Symlink, Tag::Xattr, Tag::Erase, Tag::Orphan] {
+            each_in(view, window.keys(volume, tag), |key, value| {
+                self.take(key, value)
+            })?;
+        }
+        Ok(last.map(|key| keys::after(key)))
     }
 
     fn take(&mut self, key: &Bytes, value: &Bytes) -> Result<(), Corruption> {
@@ -171,8 +258,6 @@ impl Records {
         };
         let tag = Tag::of(key).ok_or_else(|| corrupt("unknown tag"))?;
         let number = |index| keys::number(key, index).ok_or_else(|| corrupt("key is too short"));
-        // Keys begin with the number of what they belong to; others are few or are taken by every part.
-        let mine = |index| Ok::<_, Corruption>(self.part.has(number(index)?));
         match tag {
             Tag::Head => self.head = Some(Record::decode(key, value)?),
             Tag::Settings => self.settings = Some(Record::decode(key, value)?),
@@ -180,44 +265,42 @@ impl Records {
             Tag::Inode => {
                 self.inodes_count += 1;
                 let ino = Ino(number(0)?);
-                if self.part.is_first() {
-                    self.charge(ino, &InodeRecord::decode(key, value)?);
-                }
-                if self.part.has_ino(ino) {
-                    put(&mut self.inodes, ino, key, value)?;
-                }
+                let inode: InodeRecord = decode(key, value)?;
+                self.charge(ino, &inode);
+                self.inodes.insert(ino, inode);
             }
             // Gone through by `namespace` and `content`.
-            Tag::Name | Tag::Cookie | Tag::Extent => {}
-            Tag::Symlink if mine(0)? => {
+            Tag::Name | Tag::Cookie | Tag::Extent | Tag::Segment => {}
+            Tag::Symlink => {
                 self.symlinks.insert(Ino(number(0)?), value.clone());
             }
-            Tag::Xattr if mine(0)? => {
+            Tag::Xattr => {
                 let name = (Ino(number(0)?), keys::name_of(key));
                 self.xattrs.insert(name, value.clone());
             }
-            Tag::Erase if mine(0)? => put(&mut self.erases, Ino(number(0)?), key, value)?,
-            Tag::Segment => {
-                self.segments_count += 1;
-                if mine(0)? {
-                    put(&mut self.segments, SegmentId(number(0)?), key, value)?;
-                }
+            Tag::Erase => put(&mut self.erases, Ino(number(0)?), key, value)?,
+            Tag::SegmentBlock => {
+                number(0)?;
+                decode::<SegmentBlockRecord>(key, value)?;
             }
-            Tag::SegmentBlock => put(&mut self.blocks, number(0)?, key, value)?,
-            Tag::Orphan if mine(0)? => put(&mut self.orphans, Ino(number(0)?), key, value)?,
-            Tag::RemoveTree if mine(1)? => {
-                let pending = (number(0)?, Ino(number(1)?));
-                put(&mut self.remove_trees, pending, key, value)?;
+            Tag::Orphan => put(&mut self.orphans, Ino(number(0)?), key, value)?,
+            Tag::RemoveTree => {
+                decode::<RemoveTreeRecord>(key, value)?;
+                self.intents.insert(number(0)?);
+                self.dismantled.insert(Ino(number(1)?));
             }
             Tag::Session if keys::is_retention(key) => drop(RetentionRecord::decode(key, value)?),
+            Tag::Session if crate::claims::is_key(key) => crate::claims::check(key, value)?,
+            // `reserve::audit` checks these.
             Tag::Session if keys::number(key, 0).is_none() => {
-                self.reserved = Record::decode(key, value)?
+                drop(ReservationsRecord::decode(key, value)?)
             }
+            Tag::Mount if keys::number(key, 0) == Some(0) => {}
             // `inline` checks these.
             Tag::Session if number(0)? == 0 => {}
             Tag::Session => put(&mut self.sessions, SessionId(number(0)?), key, value)?,
             Tag::Mount => drop(MountRecord::decode(key, value)?),
-            Tag::Reply if self.part.is_first() => {
+            Tag::Reply => {
                 let request = (SessionId(number(0)?), number(1)?);
                 self.replies.insert(request, value.clone());
             }
@@ -225,8 +308,6 @@ impl Records {
             Tag::QuotaWalk => {
                 let walk = (Ino(number(0)?), Ino(number(1)?));
                 put(&mut self.quota_walks, walk, key, value)?;
-            }
-            Tag::Symlink | Tag::Xattr | Tag::Erase | Tag::Orphan | Tag::RemoveTree | Tag::Reply => {
             }
         }
         Ok(())
@@ -239,7 +320,7 @@ impl Records {
         }
         let mut add = |kind: QuotaKind, id: u64| {
             let sum = self.charged.entry((kind as u64, id)).or_default();
-            sum.0 += inode.allocated;
+            sum.0 += inode.charged_bytes();
             sum.1 += 1;
         };
         if is_counted(&self.counters.quotas, ino) {
@@ -311,7 +392,6 @@ fn each_in(
     (mut from, to): (Bytes, Bytes),
     mut take: impl FnMut(&Bytes, &Bytes) -> Result<(), Corruption>,
 ) -> Result<(), Corruption> {
-    const PAGE: usize = 1000;
     loop {
         let page = view.scan(&from, &to, PAGE)?;
         for (key, value) in &page {

@@ -24,7 +24,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
 
         // Only a regular file without a name may be linkable.
         let mut flags = match (inode.kind, inode.nlink) {
-            (FileKind::File, 0) => inode.flags & AttrFlag::Linkable as u32,
+            (FileKind::File, 0) => inode.attr_flags() & AttrFlag::Linkable as u32,
             _ => 0,
         };
         let (mut count, mut bytes) = (0, 0);
@@ -45,10 +45,10 @@ pub(super) fn check(records: &Records, found: &mut Found) {
                 flags |= AttrFlag::Capability as u32;
             }
         }
-        found.expect(inode.flags == flags, || {
+        found.expect(inode.attr_flags() == flags, || {
             format!(
                 "inode {ino} has flags {}, but its attributes imply {flags}",
-                inode.flags
+                inode.attr_flags()
             )
         });
         found.expect(

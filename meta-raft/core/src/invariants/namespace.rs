@@ -1,66 +1,47 @@
 //! Entries, links, directories: every inode is reachable as often as it says, or waits to be removed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1::FileKind;
 
-use super::{Found, Records, decode, each_of, get, number};
+use super::references::show_entry;
+use super::{Found, Records, References, decode, each_in, get, number};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::ops::dir::{COOKIE_FIRST, check_name};
 use crate::records::{CookieRecord, InodeRecord, NameRecord};
 use crate::view::View;
 
-/// What the entries say about an inode.
+/// The most directories whose reachability is remembered, which take about 40 MB.
+const ANCESTORS_MAX: usize = 2_000_000;
+
+/// What the entries of a directory add up to.
 #[derive(Default)]
 struct Seen {
-    names: u32,
-    /// Of a directory: what its entries add up to.
     subdirectories: u32,
     name_bytes: u64,
-    /// Of a directory: where its name is.
-    parent: Option<Ino>,
 }
 
+/// Checks the inodes of the window, and the entries of its directories.
 pub(super) fn check(
     view: &impl View,
     volume: VolumeId,
     records: &Records,
+    references: &mut References,
+    ancestors: &mut Ancestors,
     found: &mut Found,
 ) -> Result<(), Corruption> {
-    let part = records.part;
+    let window = records.window;
     let mut seen: BTreeMap<Ino, Seen> = BTreeMap::new();
-    each_of(view, volume, Tag::Name, |key, value| {
+    each_in(view, window.keys(volume, Tag::Name), |key, value| {
         let (parent, name) = (Ino(number(key, 0)?), keys::name_of(key));
         let entry: NameRecord = decode(key, value)?;
-        let at = || format!("entry {parent}/{:?}", String::from_utf8_lossy(&name));
+        let at = || show_entry(parent, &name);
         let is_directory = entry.kind == FileKind::Directory;
-        if part.has_ino(entry.ino) {
-            let inode = records.inodes.get(&entry.ino);
-            found.expect(inode.is_some_and(|inode| inode.kind == entry.kind), || {
-                format!(
-                    "{} refers to {}, which does not exist or has a different file type",
-                    at(),
-                    entry.ino
-                )
-            });
-            let child = seen.entry(entry.ino).or_default();
-            child.names += 1;
-            child.parent = Some(parent);
-        }
-        if !part.has_ino(parent) {
-            return Ok(());
-        }
         found.expect(check_name(&name).is_ok(), || {
             format!("{} has no valid name", at())
-        });
-        let twin: Option<CookieRecord> = get(view, &keys::cookie(volume, parent, entry.cookie))?;
-        let agrees = twin.is_some_and(|twin| {
-            twin.name == name && twin.ino == entry.ino && twin.kind == entry.kind
-        });
-        found.expect(agrees, || {
-            format!("{} and its cookie {} disagree", at(), entry.cookie)
         });
         let dir = records.inodes.get(&parent);
         found.expect(dir.is_some_and(|dir| dir.is_directory()), || {
@@ -70,42 +51,26 @@ pub(super) fn check(
             dir.is_some_and(|dir| (COOKIE_FIRST..dir.next_cookie).contains(&entry.cookie)),
             || format!("{} has a cookie that was never allocated", at()),
         );
-        if let Some(dir) = dir {
-            let within = |child: &InodeRecord| child.named_within(entry.ino);
-            let within = match records.inodes.get(&entry.ino) {
-                Some(child) => Some(within(child)),
-                // Of another part: only few directories are in enclosures.
-                None if dir.enclosure != Ino(0) => {
-                    let child: Option<InodeRecord> = get(view, &keys::inode(volume, entry.ino))?;
-                    child.as_ref().map(within)
-                }
-                None => None,
-            };
-            let stays = within.is_none_or(|within| within == dir.enclosure);
-            found.expect(stays, || {
-                format!("{} crosses the boundary of an enclosure", at())
-            });
-        }
+        references.name(
+            parent,
+            dir.map_or(Ino(0), |dir| dir.enclosure),
+            &name,
+            &entry,
+        );
         let dir = seen.entry(parent).or_default();
         dir.name_bytes += name.len() as u64;
         dir.subdirectories += u32::from(is_directory);
         Ok(())
     })?;
-    each_of(view, volume, Tag::Cookie, |key, value| {
-        let (parent, cookie) = (Ino(number(key, 0)?), number(key, 1)?);
-        if !part.has_ino(parent) {
-            return Ok(());
-        }
+    each_in(view, window.keys(volume, Tag::Cookie), |key, value| {
         let entry: CookieRecord = decode(key, value)?;
-        let twin: Option<NameRecord> = get(view, &keys::name(volume, parent, &entry.name))?;
-        found.expect(twin.is_some_and(|twin| twin.cookie == cookie), || {
-            format!("cookie {parent}/{cookie} has no matching name entry")
-        });
+        references.cookie(Ino(number(key, 0)?), number(key, 1)?, &entry);
         Ok(())
     })?;
     let none = Seen::default();
-    let dismantled: BTreeSet<Ino> = records.remove_trees.keys().map(|(_, ino)| *ino).collect();
+    let dismantled: BTreeSet<Ino> = records.dismantled.range(window.inos()).copied().collect();
     for (ino, inode) in &records.inodes {
+        references.inode(*ino, inode);
         let seen = seen.get(ino).unwrap_or(&none);
         let waits = (records.orphans.contains_key(ino), dismantled.contains(ino));
         found.expect((inode.nlink == 0) == (waits.0 || waits.1), || {
@@ -118,12 +83,6 @@ pub(super) fn check(
             format!("inode {ino} is an orphan while it is still queued to be emptied")
         });
         if !inode.is_directory() {
-            found.expect(inode.nlink == seen.names, || {
-                format!(
-                    "inode {ino} has {} links and {} names",
-                    inode.nlink, seen.names
-                )
-            });
             continue;
         }
         found.expect(inode.size == seen.name_bytes, || {
@@ -134,9 +93,6 @@ pub(super) fn check(
             )
         });
         if inode.nlink == 0 {
-            found.expect(seen.names == 0, || {
-                format!("removed directory {ino} has a name")
-            });
             found.expect(!waits.0 || inode.size == 0, || {
                 format!("orphaned directory {ino} is not empty")
             });
@@ -149,26 +105,15 @@ pub(super) fn check(
                 inode.nlink
             )
         });
-        if *ino == Ino::ROOT {
-            found.expect(seen.names == 0 && inode.parent == Ino::ROOT, || {
-                "the root has a name or a parent".to_owned()
-            });
-        } else {
-            found.expect(seen.names == 1 && seen.parent == Some(inode.parent), || {
-                let (names, at) = (seen.names, seen.parent);
-                format!(
-                    "directory {ino} has {names} names, in {at:?}, not {}",
-                    inode.parent
-                )
-            });
-            let top = reaches_the_top(view, volume, records, *ino)?;
+        if *ino != Ino::ROOT {
+            let top = ancestors.reach_the_top(view, volume, inode.parent)?;
             found.expect(top, || {
                 format!("directory {ino} is unreachable from the root")
             });
         }
     }
     found.expect(
-        !part.has_ino(Ino::ROOT) || records.inodes.contains_key(&Ino::ROOT),
+        !window.inos().contains(&Ino::ROOT) || records.inodes.contains_key(&Ino::ROOT),
         || "there is no root".to_owned(),
     );
     for ino in records.orphans.keys().chain(&dismantled) {
@@ -186,24 +131,37 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Whether the parents of a directory lead to the root or to the top of a tree that is being removed.
-fn reaches_the_top(
-    view: &impl View,
-    volume: VolumeId,
-    records: &Records,
-    mut ino: Ino,
-) -> Result<bool, Corruption> {
-    for _ in 0..=records.counters.used_inodes {
-        let inode: Option<InodeRecord> = match records.inodes.get(&ino) {
-            Some(inode) => Some(inode.clone()),
-            None => get(view, &keys::inode(volume, ino))?,
+/// Remembers which directories are reachable, so that a deep tree or a cycle is walked only once.
+#[derive(Default)]
+pub(super) struct Ancestors(BTreeMap<Ino, bool>);
+
+impl Ancestors {
+    /// Whether `ino` and its parents lead to the root or to the top of a tree that is being removed.
+    fn reach_the_top(
+        &mut self,
+        view: &impl View,
+        volume: VolumeId,
+        mut ino: Ino,
+    ) -> Result<bool, Corruption> {
+        let mut path = BTreeSet::new();
+        let reaches = loop {
+            if let Some(known) = self.0.get(&ino) {
+                break *known;
+            }
+            if !path.insert(ino) {
+                break false;
+            }
+            let inode: Option<InodeRecord> = get(view, &keys::inode(volume, ino))?;
+            match inode {
+                None => break false,
+                Some(inode) if ino == Ino::ROOT || inode.nlink == 0 => break true,
+                Some(inode) => ino = inode.parent,
+            }
         };
-        match inode {
-            None => return Ok(false),
-            Some(_) if ino == Ino::ROOT => return Ok(true),
-            Some(inode) if inode.nlink == 0 => return Ok(true),
-            Some(inode) => ino = inode.parent,
+        if !path.is_empty() && self.0.len() >= ANCESTORS_MAX {
+            self.0.clear();
         }
+        self.0.extend(path.into_iter().map(|ino| (ino, reaches)));
+        Ok(reaches)
     }
-    Ok(false)
 }

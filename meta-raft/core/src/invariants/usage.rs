@@ -7,59 +7,46 @@ use super::{Found, Records};
 use crate::limits::CORE_LEVEL_MAX;
 
 /// The counter of an id without its epoch.
-const COUNTER_MASK: u64 = (1 << 48) - 1;
+pub(super) const COUNTER_MASK: u64 = (1 << 48) - 1;
 
-pub(super) fn check(records: &Records, found: &mut Found) {
+pub(super) fn check_inodes(records: &Records, found: &mut Found) {
+    for ino in records.inodes.keys() {
+        found.expect(ino.0 & COUNTER_MASK < records.counters.next_ino, || {
+            format!("inode {ino} was never allocated")
+        });
+    }
+}
+
+pub(super) fn check(records: &Records, extent_bytes: u128, found: &mut Found) {
     let counters = &records.counters;
     let inodes = records.inodes_count;
-    let first = records.part.is_first();
-    found.expect(!first || counters.used_inodes == inodes, || {
+    found.expect(counters.used_inodes == inodes, || {
         format!(
             "{} inodes are counted as used, but there are {inodes}",
             counters.used_inodes
         )
     });
     let segments = records.segments_count;
-    found.expect(!first || counters.segments == segments, || {
+    found.expect(counters.segments == segments, || {
         format!(
             "{} segments are counted, but there are {segments}",
             counters.segments
         )
     });
-    for ino in records.inodes.keys() {
-        found.expect(ino.0 & COUNTER_MASK < counters.next_ino, || {
-            format!("inode {ino} was never allocated")
-        });
-    }
-    for id in records.segments.keys() {
-        found.expect(id.0 & COUNTER_MASK < counters.next_segment, || {
-            format!("segment {id} was never allocated")
-        });
-    }
-    for (intent, _) in records.remove_trees.keys() {
+    let used = counters.used_bytes;
+    found.expect(u128::from(used) == extent_bytes, || {
+        format!("{used} bytes are counted as used, but extents total {extent_bytes}")
+    });
+    for intent in &records.intents {
         found.expect(*intent < counters.next_intent, || {
             format!("intent {intent} was never allocated")
         });
-    }
-    if !first {
-        return;
     }
     for session in records.sessions.keys() {
         found.expect(
             session.0 & u64::from(u32::MAX) < counters.next_session,
             || format!("session {session} was never allocated"),
         );
-    }
-    let mut scopes = std::collections::BTreeSet::new();
-    for it in &records.reserved.reservations {
-        let session = it.session;
-        found.expect(records.sessions.contains_key(&session), || {
-            format!("session {session} has ended and still has a reservation")
-        });
-        let is_only = scopes.insert((session, it.scope.id()));
-        found.expect(is_only && (it.bytes, it.inodes) != (0, 0), || {
-            format!("session {session} has an empty or duplicate reservation")
-        });
     }
     for ((session, sequence), reply) in &records.replies {
         found.expect(v1::Reply::decode(&reply[..]).is_ok(), || {
