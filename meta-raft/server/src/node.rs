@@ -242,6 +242,11 @@ impl Node {
         }
         let damage = Damage::default();
         tasks.spawn(crate::drivers::pins::keep(state.clone(), cancel.clone()));
+        tasks.spawn(crate::store::segment_index::build::run(
+            state.clone(),
+            admin.room.clone(),
+            cancel.clone(),
+        ));
         tasks.spawn(crate::scrub::run(
             state.clone(),
             damage.clone(),

@@ -57,6 +57,11 @@ impl Room {
 }
 
 impl NodeContext {
+    /// Whether the disks of the metadata have free space.
+    pub fn room(&self) -> &Room {
+        &self.raft.room
+    }
+
     /// Whether a mirror must not replay, because it keeps inline data on nearly full disks.
     pub fn replay_needs_space(&self, volume: VolumeId) -> bool {
         if !self.raft.room.is_shut() {

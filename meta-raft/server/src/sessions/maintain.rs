@@ -1,5 +1,7 @@
 //! What gc, fsck and compaction ask.
 
+mod check;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
@@ -8,7 +10,7 @@ use heliofs_proto::inline::FILES_PER_QUERY;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer, response::Body};
 use meta_core::query::{self, Claim, PAGE_MAX};
 use meta_core::records::SegmentRecord;
-use meta_core::{Corruption, View, invariants};
+use meta_core::{Corruption, View};
 pub use meta_leader::chores::CompactionLease;
 use meta_leader::{Failed, gather};
 
@@ -16,19 +18,10 @@ use super::deletions::{self, Shown};
 use super::hub::VolumeSessions;
 use super::reads::refusal;
 use super::{Context, carrying, store_error};
-use crate::store::State;
+use crate::store::{State, segment_index};
 
 /// Segments looked at for one answer about sparse ones; the next question goes on behind them.
 const SEGMENTS_EXAMINED_MAX: usize = 16 * PAGE_MAX;
-
-/// A check holds its inodes and segments in memory, about 1 KiB for each: one of more than these is made in parts.
-const CHECKED_AT_ONCE: u64 = 500_000;
-
-/// Most parts of a check that a client may ask for: an answer takes a pass over the volume.
-const PARTS_MAX: u32 = 1 << 20;
-
-/// Contradictions told; the first ones tell where to look.
-const PROBLEMS_MAX: usize = 1000;
 
 /// One question lasts at most this long while mounts store what they hold back; clients ask again.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(4);
@@ -98,8 +91,12 @@ pub(super) async fn serve(
         Ask::FindExtents(ask) => {
             let wanted: BTreeSet<SegmentId> = ask.segments.iter().copied().map(SegmentId).collect();
             let from = (Ino(ask.from_ino), ask.from_offset);
-            let mut placed =
-                state.snapshot_view(|view| query::extents_of(view, id, from, &wanted))?;
+            let find = move |state: State| {
+                state.snapshot_view(|view| {
+                    segment_index::extents_of(view, &view.local(), id, from, &wanted)
+                })
+            };
+            let mut placed = search(ctx, find).await??;
             if ask.omits_kept
                 && state
                     .copy_state(id)
@@ -150,10 +147,10 @@ pub(super) async fn serve(
             Answer::Inline(search(ctx, find).await??)
         }
         Ask::CheckRecords(ask) => {
-            if ask.parts > PARTS_MAX || ask.part >= ask.parts.max(1) {
+            if ask.part >= ask.parts.max(1) {
                 return Ok(refusal(FsError::Invalid));
             }
-            Answer::Records(check_records(ctx, volume, ask).await?)
+            Answer::Records(check::poll(ctx, id, session, ask.parts).await)
         }
         Ask::ListQuotas(ask) => {
             let max = (ask.quotas_max as usize).min(PAGE_MAX);
@@ -168,8 +165,7 @@ pub(super) async fn serve(
         Ask::StoreAll(ask) => {
             let wait = Duration::from_millis(ask.wait_ms.into()).min(STORE_WAIT_MAX);
             let until = Instant::now() + wait;
-            let (call, unstored) = gather::store_all(volume, ask.call, until).await;
-            Answer::Stored(v1::StoredAll { call, unstored })
+            Answer::Stored(gather::store_for_copy(volume, &ask, until).await?)
         }
     };
     let answer = Some(answer);
@@ -183,32 +179,6 @@ fn is_shown(shown: &Shown, volume: VolumeId, segment: SegmentId) -> Result<bool,
         Shown::Pinned(pin) => Ok(query::claim(&pin.view(), volume, segment)? == Claim::Live),
         Shown::Unknown => Ok(true),
     }
-}
-
-async fn check_records(
-    ctx: &Context,
-    volume: &VolumeSessions,
-    ask: v1::CheckRecords,
-) -> Result<v1::CheckedRecords, Failed> {
-    let id = volume.id;
-    let parts = match ask.parts {
-        0 => {
-            let counters = ctx.state.snapshot_view(|view| query::counters(view, id))?;
-            let held = counters.used_inodes.saturating_add(counters.segments);
-            u32::try_from(held.div_ceil(CHECKED_AT_ONCE)).map_or(PARTS_MAX, |parts| parts.max(1))
-        }
-        parts => parts,
-    };
-    let part = invariants::Part {
-        index: ask.part.into(),
-        of: parts.into(),
-    };
-    let check =
-        move |state: State| state.snapshot_view(|view| invariants::check_part(view, id, part));
-    let checked = search(ctx, check).await?;
-    let mut problems = checked.err().unwrap_or_default();
-    problems.truncate(PROBLEMS_MAX);
-    Ok(v1::CheckedRecords { problems, parts })
 }
 
 /// Reads much, on a thread that may block.

@@ -28,6 +28,7 @@ use self::Halt::{Failed, Refused};
 use super::local::{self, KeyRange, Place};
 use super::objects::{VOLUME, same_way, store_followed};
 use super::seal::Seal;
+use super::segment_index;
 use super::state::{Generation, Known, Memory, State};
 use super::view::LiveView;
 use crate::levels;
@@ -722,6 +723,7 @@ impl<'e> Group<'_, 'e> {
                     continue;
                 }
             }
+            segment_index::update(&mut self.batch, local, &change);
             match change.new {
                 Some(new) => {
                     if !emptied.is_empty() {
@@ -736,6 +738,9 @@ impl<'e> Group<'_, 'e> {
             emptied.forget();
         }
         drop(emptied);
+        for volume in &self.swapped {
+            segment_index::discard(&mut self.batch, local, *volume);
+        }
         for (volume, bucket) in self.sums {
             if let Some(known) = self.memory.volumes.get(&volume) {
                 let sum = known.digest.sums.get(bucket);
@@ -764,6 +769,7 @@ impl<'e> Group<'_, 'e> {
             }
         }
         let applied = wire::log_id_to_wire(last.log_id).encode_to_vec();
+        self.batch.put_cf(local, local::INDEXED, &applied);
         self.batch.put_cf(local, local::APPLIED, applied);
         self.generation
             .write(self.batch)

@@ -25,10 +25,13 @@
 //! | `I` volume | MirrorIncoming: a copy that is being loaded; its records lie in the half that is not in use |
 //! | `i` volume, bucket (1) | digest sum of what has arrived of it, u128 little endian |
 //! | `U` volume, segment | epoch (u32) and seq (u64) of the commit that named it as dirty |
+//! | `E` volume, segment, ino, offset | nothing: this extent refers to the segment |
+//! | `e` volume | the key of the next extent to add to `E`; empty: all are there; no record: the build has not begun |
+//! | `segment-index` | RaftLogId: the last entry applied by a build that maintains `E` |
 //! | `W` volume | length of the deletion queue, u64 |
 //! | `P` volume, seq | log index (u64), epoch (u32), time (i64), replayed (1, since mirrors): `seq` is the volume's first command in that entry; sparse |
 
-use heliofs_proto::ids::{Epoch, Position, SegmentId, UnixNanos, VolumeId};
+use heliofs_proto::ids::{Epoch, Ino, Position, SegmentId, UnixNanos, VolumeId};
 
 /// The first key, and the one that ends the range.
 pub(super) type KeyRange = (Vec<u8>, Vec<u8>);
@@ -43,6 +46,8 @@ pub const CLUSTER: &[u8] = b"cluster";
 pub const NEXT_VOLUME: &[u8] = b"next-volume";
 /// What a build must know to go on from here.
 pub const LEVEL: &[u8] = b"level";
+/// The last entry whose changes are in the segment index.
+pub(super) const INDEXED: &[u8] = b"segment-index";
 
 const AWAY: u8 = b'A';
 const OBJECT: u8 = b'X';
@@ -63,9 +68,13 @@ const INCOMING_SUM: u8 = b'i';
 const DIRTY: u8 = b'U';
 const REGIONS: u8 = b'R';
 const BACKUP: u8 = b'B';
+const INDEX: u8 = b'E';
+const INDEX_CURSOR: u8 = b'e';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 17] = [
+const TAGS: [u8; 19] = [
+    INDEX,
+    INDEX_CURSOR,
     BACKUP,
     REGIONS,
     DIRTY,
@@ -86,7 +95,7 @@ const TAGS: [u8; 17] = [
 ];
 
 fn key(tag: u8, volume: VolumeId, rest: &[&[u8]]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(24);
+    let mut key = Vec::with_capacity(32);
     key.push(tag);
     key.extend_from_slice(&volume.0.to_be_bytes());
     for part in rest {
@@ -237,6 +246,34 @@ pub fn decode_freed(value: &[u8]) -> Position {
 pub(super) fn decode_freed_bytes(value: &[u8]) -> u64 {
     let length = value.get(12..).and_then(<[u8]>::first_chunk);
     length.map_or(0, |length| u64::from_be_bytes(*length))
+}
+
+/// An entry of the segment index.
+pub(super) fn index_entry(volume: VolumeId, segment: SegmentId, ino: Ino, offset: u64) -> Vec<u8> {
+    let numbers = [segment.0, ino.0, offset].map(u64::to_be_bytes);
+    key(INDEX, volume, &[numbers.as_flattened()])
+}
+
+/// The inode and the offset in a key of [`index_entry`].
+pub(super) fn decode_index_entry(key: &[u8]) -> Option<(Ino, u64)> {
+    let ino = u64::from_be_bytes(*key.get(13..)?.first_chunk()?);
+    let offset = u64::from_be_bytes(*key.get(21..)?.first_chunk()?);
+    Some((Ino(ino), offset))
+}
+
+/// All entries of a volume's segment index.
+pub(super) fn index_entries(volume: VolumeId) -> KeyRange {
+    range(INDEX, volume)
+}
+
+/// How far a volume's segment index is built.
+pub(super) fn index_cursor(volume: VolumeId) -> Vec<u8> {
+    key(INDEX_CURSOR, volume, &[])
+}
+
+/// The segment indexes of all volumes, with their cursors.
+pub(super) fn indexes() -> [KeyRange; 2] {
+    [INDEX, INDEX_CURSOR].map(|tag| (vec![tag], vec![tag + 1]))
 }
 
 /// A mirror's slot.

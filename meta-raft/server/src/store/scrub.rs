@@ -43,7 +43,11 @@ impl State {
             };
             generation = self.generation();
             let sums = known.digest.sums.clone();
-            (SnapshotView::new(&generation), sums, known.load())
+            (
+                SnapshotView::new(&generation).uncached(),
+                sums,
+                known.load(),
+            )
         };
         let mut sums = Sums::default();
         let mut records = 0;

@@ -31,8 +31,10 @@ const LONG_SCAN: Duration = Duration::from_micros(200);
 pub struct SnapshotView<'a> {
     snapshot: SnapshotWithThreadMode<'a, DB>,
     replicated: &'a ColumnFamily,
+    local: &'a ColumnFamily,
     /// Where the records were at that moment.
     places: Places,
+    fills_cache: bool,
 }
 
 impl<'a> SnapshotView<'a> {
@@ -40,8 +42,21 @@ impl<'a> SnapshotView<'a> {
         generation.halves.steady(|places| Self {
             snapshot: generation.db.snapshot(),
             replicated: generation.replicated(),
+            local: generation.local(),
             places: places.clone(),
+            fills_cache: true,
         })
+    }
+
+    /// Its scans leave the block cache to the records that are in use.
+    pub(super) fn uncached(mut self) -> Self {
+        self.fills_cache = false;
+        self
+    }
+
+    /// The local records at the same moment.
+    pub(crate) fn local(&self) -> LocalView<'_, 'a> {
+        LocalView(self)
     }
 
     /// Shows the copy of `volume` that is being loaded, which has no head record yet.
@@ -102,9 +117,9 @@ impl SnapshotView<'_> {
             return Ok(Vec::new());
         }
         let (from, to, upper) = self.places.range(from, to);
-        let iterator = self
-            .snapshot
-            .raw_iterator_cf_opt(self.replicated, bounded(from, to));
+        let mut options = bounded(from, to);
+        options.fill_cache(self.fills_cache);
+        let iterator = self.snapshot.raw_iterator_cf_opt(self.replicated, options);
         collect(iterator, upper, order, records_max)
     }
 }
@@ -127,9 +142,9 @@ impl View for LiveView {
         let start = skip.as_deref().unwrap_or(from);
         let began = Instant::now();
         let page = self.range(start, to, Direction::Forward, records_max)?;
-        if began.elapsed() > LONG_SCAN {
+        if skip.is_some() || began.elapsed() > LONG_SCAN {
             let first = page.first().map_or(to, |(key, _)| &key[..]);
-            if from < first {
+            if start < first {
                 let first = Bytes::copy_from_slice(first);
                 self.generation.emptied.lock().learn(from, first);
             }
@@ -157,5 +172,59 @@ impl View for SnapshotView<'_> {
 
     fn scan_back(&self, from: &[u8], to: &[u8], records_max: usize) -> Page {
         self.range(from, to, Direction::Reverse, records_max)
+    }
+}
+
+/// See [`SnapshotView::local`].
+pub(crate) struct LocalView<'v, 'a>(&'v SnapshotView<'a>);
+
+impl LocalView<'_, '_> {
+    fn range(&self, from: &[u8], to: &[u8], order: Direction, records_max: usize) -> Page {
+        if from >= to || records_max == 0 {
+            return Ok(Vec::new());
+        }
+        let iterator = self
+            .0
+            .snapshot
+            .raw_iterator_cf_opt(self.0.local, bounded(from, to));
+        collect(iterator, false, order, records_max)
+    }
+}
+
+impl View for LocalView<'_, '_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
+        let value = self.0.snapshot.get_cf(self.0.local, key).map_err(failed)?;
+        Ok(value.map(Bytes::from))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], records_max: usize) -> Page {
+        self.range(from, to, Direction::Forward, records_max)
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], records_max: usize) -> Page {
+        self.range(from, to, Direction::Reverse, records_max)
+    }
+}
+
+/// Tells `observe` how many records each read has returned. Its error ends the reading.
+pub(crate) struct Observed<'a, V> {
+    pub(crate) view: V,
+    pub(crate) observe: &'a dyn Fn(usize) -> Result<(), Corruption>,
+}
+
+impl<V: View> View for Observed<'_, V> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
+        (self.observe)(1)?;
+        self.view.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], records_max: usize) -> Page {
+        let page = self.view.scan(from, to, records_max)?;
+        (self.observe)(page.len()).map(|()| page)
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], records_max: usize) -> Page {
+        let page = self.view.scan_back(from, to, records_max)?;
+        (self.observe)(page.len()).map(|()| page)
     }
 }
