@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt;
 use futures::future::try_join_all;
+use futures::stream::BoxStream;
 
 use super::Bucket;
 use super::reach::Way;
@@ -14,6 +16,26 @@ pub(in crate::object) struct Names<'a> {
     requests: &'a Requests,
     /// A listing does not follow a move, because its tokens mean nothing to another bucket.
     way: Arc<Way>,
+}
+
+/// Names and lengths of objects.
+type Listed = Vec<(String, u64)>;
+
+impl Bucket {
+    /// As [`Bucket::list_prefix`], but a page of each shard at a time, in no particular order. No
+    /// request is in flight between two items, so the caller may take its time.
+    pub fn list_pages(&self, prefix: &str) -> BoxStream<'_, Result<Listed, StoreError>> {
+        let names = Names::of(self);
+        let shards = names.way.shards.iter();
+        let cursors: Vec<Cursor> = shards
+            .map(|shard| Cursor::new(&format!("{}/{prefix}", shard.prefix), None))
+            .collect();
+        futures::stream::try_unfold((names, cursors), |(names, mut cursors)| async move {
+            let page = names.next_of_all(&mut cursors).await?;
+            Ok::<_, StoreError>(page.map(|page| (page, (names, cursors))))
+        })
+        .boxed()
+    }
 }
 
 impl<'a> Names<'a> {
@@ -51,6 +73,18 @@ impl<'a> Names<'a> {
         let listed = self.requests.list(&shard.client, cursor).await?;
         let path = shard.path(name);
         Ok(listed.objects.iter().any(|object| object.location == path))
+    }
+
+    /// `None` once every shard's listing has ended.
+    async fn next_of_all(&self, cursors: &mut [Cursor]) -> Result<Option<Listed>, StoreError> {
+        let mut requests = Vec::new();
+        for (shard, cursor) in cursors.iter_mut().enumerate() {
+            if !cursor.has_ended() {
+                requests.push(self.next(shard, cursor));
+            }
+        }
+        let pages = try_join_all(requests).await?;
+        Ok((!pages.is_empty()).then(|| pages.into_iter().flatten().collect()))
     }
 
     async fn next(

@@ -17,7 +17,7 @@ use crate::progress::{Progress, Unit};
 use crate::volume::shared::access::key_for;
 use crate::volume::{Lazy, lookup, segments};
 
-/// Segments whose extents are looked for in one pass over the metadata.
+/// Segments whose extents are looked for together.
 const BATCH: usize = 512;
 
 /// Which segments [`compact()`] rewrites, and how fast.
@@ -130,15 +130,30 @@ async fn all(
     live_percent: u32,
     progress: &dyn Progress,
 ) -> Result<Compacted> {
-    let live = segments::live(compactor.session, 0).await?;
-    let sparse: Vec<u64> = compact::sparse(&live, live_percent).into_iter().collect();
-    let bar = progress.stage("compact", sparse.len() as u64, Unit::Items);
+    // The survey also fixes the end. Otherwise the new segments could be compacted again and again.
+    let (mut count, mut last) = (0, 0);
+    let mut survey = segments::Live::after(compactor.session, 0);
+    while let Some(page) = survey.next_page().await? {
+        let sparse = compact::sparse(&page, live_percent);
+        count += sparse.len() as u64;
+        last = sparse.last().copied().unwrap_or(last);
+    }
+    let bar = progress.stage("compact", count, Unit::Items);
     let mut total = match compactor.session.settings().core_level >= CORE_LEVEL_FAST_PATHS {
         true => compactor.move_all_inline().await.map_err(Error::new)?,
         false => Compacted::default(),
     };
-    for batch in sparse.chunks(BATCH) {
-        let done = compactor.compact(batch).await.map_err(Error::new)?;
+    let mut live = segments::Live::after(compactor.session, 0);
+    let (mut sparse, mut has_more) = (Vec::<u64>::new(), count > 0);
+    while has_more || !sparse.is_empty() {
+        if has_more && sparse.len() < BATCH {
+            let page = live.next_page().await?.unwrap_or_default();
+            has_more = page.last().is_some_and(|segment| segment.id < last);
+            sparse.extend(compact::sparse(&page, live_percent).range(..=last));
+            continue;
+        }
+        let batch: Vec<u64> = sparse.drain(..sparse.len().min(BATCH)).collect();
+        let done = compactor.compact(&batch).await.map_err(Error::new)?;
         total.segments += done.segments;
         total.moved_bytes += done.moved_bytes;
         total.written_segments += done.written_segments;

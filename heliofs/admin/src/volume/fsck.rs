@@ -242,24 +242,7 @@ impl Run<'_> {
             self.records(&mut findings).await?;
         }
         if self.options.level > Level::Meta && findings.stopped_at.is_none() {
-            let live = segments::live(self.session, self.resume_after());
-            let mut live = self.interrupt.unless_stopped(live).await?;
-            if let Some(only) = &only {
-                live.retain(|segment| only.contains(&segment.id));
-            }
-            findings.segments = live.len() as u64;
-            findings.bytes = live.iter().map(|segment| segment.length).sum();
-            self.exists(&live, &mut findings).await?;
-            if self.options.level == Level::Data && findings.stopped_at.is_none() {
-                let missing: BTreeSet<u64> = findings.damages.iter().map(|it| it.id).collect();
-                live.retain(|segment| {
-                    !missing.contains(&segment.id) && !findings.dirty.contains(&segment.id)
-                });
-                self.data(&live, &mut findings).await?;
-                if findings.stopped_at.is_none() {
-                    self.places(&mut findings).await?;
-                }
-            }
+            self.objects(only.as_ref(), &mut findings).await?;
         }
         if let Some(second) = self.second {
             self.interrupt

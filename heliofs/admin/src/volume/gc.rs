@@ -15,6 +15,9 @@ use crate::progress::{Progress, Unit};
 use crate::volume::guard::{self, Authority, Owned, takeover};
 use crate::volume::{lineage, lookup, segments};
 
+/// Objects that are judged together.
+const PAGE: usize = segments::PAGE as usize;
+
 /// Deletions in flight.
 const DELETES: usize = 16;
 
@@ -115,19 +118,26 @@ async fn collect(
     let mut found = GcReport::default();
     let bar = progress.stage("gc", 256, Unit::Items);
     for group in 0..=u8::MAX {
-        let directory = format!("{group:02x}");
-        // First the bucket, then the metadata: what was uploaded in between is not in the listing.
-        let listed = bucket.list(&directory).await?;
+        let mut listing = bucket.list_pages(&format!("{group:02x}/")).fuse();
         let mut named = Vec::new();
-        for (name, length) in listed {
-            found.objects += 1;
-            match segments::parse_name(&name) {
-                Some(id) => named.push((id, length)),
-                None => found.foreign.push(name),
+        loop {
+            // First the bucket, then the metadata: what was uploaded in between is not in the listing.
+            while named.len() < PAGE
+                && let Some(listed) = listing.next().await
+            {
+                for (name, length) in listed? {
+                    found.objects += 1;
+                    match segments::parse_name(&name) {
+                        Some(id) => named.push((id, length)),
+                        None => found.foreign.push(name),
+                    }
+                }
             }
-        }
-        for page in named.chunks(segments::PAGE as usize) {
-            let leaks = leaks_among(session, page, &mut found).await?;
+            if named.is_empty() {
+                break;
+            }
+            let page = named.split_off(named.len().saturating_sub(PAGE));
+            let leaks = leaks_among(session, &page, &mut found).await?;
             if let Some(authority) = delete
                 && !leaks.is_empty()
             {

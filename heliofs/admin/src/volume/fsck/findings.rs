@@ -94,7 +94,7 @@ pub(super) struct Findings {
     pub(super) damages: Vec<Found>,
     /// Per damaged segment: (inode, extent).
     pub(super) users: BTreeMap<u64, Vec<(u64, v1::Extent)>>,
-    /// Per sound object that was read its frames.
+    /// The frames of the sound objects whose extents have yet to be checked.
     pub(super) frames: HashMap<u64, Frames>,
     /// Where to go on, when it was interrupted.
     pub(super) stopped_at: Option<StoppedAt>,

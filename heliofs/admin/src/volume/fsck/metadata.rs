@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, maintain::Ask, maintained::Answer};
 use heliofs_sdk::{Error, Result};
+use meta_client::ClientError;
 
 use super::Run;
 use super::findings::{Findings, Frames, StoppedAt};
@@ -69,8 +70,10 @@ impl Run<'_> {
 
     /// The records of the node that is asked, against each other.
     pub(super) async fn records(&self, findings: &mut Findings) -> Result<()> {
-        let bar = self.progress.stage("records", 1, Unit::Items);
-        let (mut part, mut parts) = (0, 0);
+        let bar = self.progress.stage("records", 100, Unit::Items);
+        let (mut part, mut parts, mut shown) = (0, 0, 0);
+        let mut known = BTreeSet::new();
+        let mut is_in_background = false;
         loop {
             let ask = Ask::CheckRecords(v1::CheckRecords { part, parts });
             let answer = tokio::select! {
@@ -79,9 +82,15 @@ impl Run<'_> {
                     findings.stopped_at = Some(StoppedAt::Records);
                     break;
                 }
-                answer = self.session.maintain(ask) => answer?,
+                answer = self.session.maintain(ask) => answer,
             };
-            let Answer::Records(checked) = answer else {
+            if is_in_background && matches!(answer, Err(ClientError::Verdict(v1::FsError::Invalid)))
+            {
+                // A node of an earlier release has become the leader, and checks in parts.
+                (part, parts, is_in_background) = (0, 0, false);
+                continue;
+            }
+            let Answer::Records(mut checked) = answer? else {
                 return Err(segments::other_answer());
             };
             if checked.parts == 0 && checked.problems.is_empty() {
@@ -91,12 +100,16 @@ impl Run<'_> {
                 )
                 .hint("upgrade the metadata nodes first"));
             }
+            // A new leader begins again.
+            checked.problems.retain(|it| known.insert(it.clone()));
             findings.problems.extend(checked.problems);
-            // The stage began with one part, because only a response says how many there are.
-            bar.extend(checked.parts.saturating_sub(parts.max(1)).into());
+            is_in_background = checked.percent.is_some();
             parts = checked.parts;
             part += 1;
-            bar.advance(1);
+            let by_parts = u64::from(part) * 100 / u64::from(parts).max(1);
+            let percent = checked.percent.map_or(by_parts, u64::from).max(shown);
+            bar.advance(percent - shown);
+            shown = percent;
             if part >= parts {
                 break;
             }
@@ -105,10 +118,14 @@ impl Run<'_> {
     }
 
     /// Every extent names bytes that its frame has. Segments never change: that extents come and go meanwhile is no matter.
-    pub(super) async fn places(&self, findings: &mut Findings) -> Result<()> {
-        let (frames, problems) = (&findings.frames, &mut findings.problems);
-        let any = BTreeSet::new();
-        let looking = segments::each_extent(self.session, &any, |ino, extent| {
+    /// It covers the objects that were read since the last call, which follow the segment `after`.
+    pub(super) async fn places(&self, after: u64, findings: &mut Findings) -> Result<()> {
+        let (frames, problems) = (std::mem::take(&mut findings.frames), &mut findings.problems);
+        let read: BTreeSet<u64> = frames.keys().copied().collect();
+        if read.is_empty() {
+            return Ok(());
+        }
+        let looking = segments::each_extent(self.session, &read, |ino, extent| {
             let wrong = frames
                 .get(&extent.segment)
                 .and_then(|frames| misplaced(frames, &extent));
@@ -119,8 +136,7 @@ impl Run<'_> {
         tokio::select! {
             biased;
             () = self.interrupt.wait() => {
-                let last = frames.keys().max().copied();
-                findings.stopped_at = Some(StoppedAt::Segment(last.unwrap_or(0)));
+                findings.stopped_at = Some(StoppedAt::Segment(after));
                 Ok(())
             }
             looked = looking => looked,

@@ -11,9 +11,9 @@ use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::{self, SegmentState};
 use heliofs_sdk::{Error, Result};
 
-use super::Run;
 use super::findings::{Findings, Found, Frames, StoppedAt};
-use crate::progress::Unit;
+use super::{Level, Run};
+use crate::progress::{Stage, Unit};
 use crate::volume::segments;
 
 /// Times that an object is read before it counts as damaged.
@@ -22,22 +22,124 @@ const READS_MAX: usize = 4;
 /// Listings in flight.
 const LISTS: usize = 4;
 
+/// Segments that are in memory at once, which take about 50 MB.
+const BATCH: usize = 1 << 20;
+
+/// The most listings of one directory for one batch.
+const PREFIXES_MAX: usize = 16;
+
+/// The longest prefixes of hexadecimal IDs with which a few listings cover these ascending segments.
+/// A range of keys would be more exact, but not every store lists in order.
+fn id_prefixes(live: &[v1::Segment]) -> Vec<String> {
+    for digits in (1..16_usize).rev() {
+        let shift = 64 - 4 * digits;
+        let runs = live.chunk_by(|a, b| a.id >> shift == b.id >> shift);
+        let prefixes = runs.map(|run| format!("{:0digits$x}", run[0].id >> shift));
+        let prefixes: Vec<String> = prefixes.take(PREFIXES_MAX + 1).collect();
+        if prefixes.len() <= PREFIXES_MAX {
+            return prefixes;
+        }
+    }
+    vec![String::new()]
+}
+
+/// The next batch of segments, or of those among them that are in `only`.
+async fn next_batch(
+    pages: &mut segments::Live<'_>,
+    only: Option<&BTreeSet<u64>>,
+) -> Result<Vec<v1::Segment>> {
+    let mut batch = Vec::new();
+    while batch.len() < BATCH
+        && let Some(mut page) = pages.next_page().await?
+    {
+        page.retain(|segment| only.is_none_or(|only| only.contains(&segment.id)));
+        batch.append(&mut page);
+    }
+    Ok(batch)
+}
+
 impl Run<'_> {
-    /// Every object is listed, with the length that metadata knows.
-    pub(super) async fn exists(&self, live: &[v1::Segment], findings: &mut Findings) -> Result<()> {
+    /// Checks the objects of all segments, or of those in `only`, one batch after the other.
+    pub(super) async fn objects(
+        &self,
+        only: Option<&BTreeSet<u64>>,
+        findings: &mut Findings,
+    ) -> Result<()> {
+        let mut after = self.resume_after();
+        let mut pages = segments::Live::after(self.session, after);
+        while findings.stopped_at.is_none() && !pages.has_ended() {
+            let mut live = tokio::select! {
+                biased;
+                () = self.interrupt.wait() => {
+                    findings.stopped_at = Some(StoppedAt::Segment(after));
+                    break;
+                }
+                batch = next_batch(&mut pages, only) => batch?,
+            };
+            let is_only_batch = findings.segments == 0 && pages.has_ended();
+            let prefixes = if is_only_batch {
+                vec![String::new()]
+            } else {
+                id_prefixes(&live)
+            };
+            let last = live.last().map_or(after, |segment| segment.id);
+            findings.segments += live.len() as u64;
+            findings.bytes += live.iter().map(|segment| segment.length).sum::<u64>();
+            self.exists(&live, &prefixes, after, findings).await?;
+            if self.options.level == Level::Data && findings.stopped_at.is_none() {
+                let missing: BTreeSet<u64> = findings.damages.iter().map(|it| it.id).collect();
+                live.retain(|it| !missing.contains(&it.id) && !findings.dirty.contains(&it.id));
+                self.data(&live, after, findings).await?;
+            }
+            after = last;
+        }
+        Ok(())
+    }
+
+    /// The lengths of those objects of one directory that are among the ascending `live`.
+    async fn lengths(
+        &self,
+        group: u8,
+        prefixes: &[String],
+        live: &[v1::Segment],
+    ) -> Result<BTreeMap<u64, u64>> {
+        let mut lengths = BTreeMap::new();
+        for prefix in prefixes {
+            let mut listing = self.bucket.list_pages(&format!("{group:02x}/{prefix}"));
+            while let Some(page) = listing.next().await {
+                for (name, length) in page? {
+                    if let Some(SegmentId(id)) = segments::parse_name(&name)
+                        && live.binary_search_by_key(&id, |it| it.id).is_ok()
+                    {
+                        lengths.insert(id, length);
+                    }
+                }
+            }
+        }
+        Ok(lengths)
+    }
+
+    /// Every object is listed, with the length that metadata knows. The batch begins after `after`.
+    async fn exists(
+        &self,
+        live: &[v1::Segment],
+        prefixes: &[String],
+        after: u64,
+        findings: &mut Findings,
+    ) -> Result<()> {
         let groups: BTreeSet<u8> = live.iter().map(|segment| segment.id as u8).collect();
         let bar = self
             .progress
             .stage("exists", groups.len() as u64, Unit::Items);
         let mut listings = futures::stream::iter(groups)
-            .map(|group| async move { (group, self.bucket.list(&format!("{group:02x}")).await) })
+            .map(|group| async move { (group, self.lengths(group, prefixes, live).await) })
             .buffered(LISTS)
             .boxed();
         loop {
             let next = tokio::select! {
                 biased;
                 () = self.interrupt.wait() => {
-                    findings.stopped_at = Some(StoppedAt::Segment(self.resume_after()));
+                    findings.stopped_at = Some(StoppedAt::Segment(after));
                     break;
                 }
                 next = listings.next() => next,
@@ -45,9 +147,9 @@ impl Run<'_> {
             let Some((group, listed)) = next else {
                 break;
             };
-            let listed: BTreeMap<String, u64> = listed?.into_iter().collect();
+            let listed = listed?;
             for segment in live.iter().filter(|segment| segment.id as u8 == group) {
-                let what = match listed.get(&SegmentId(segment.id).object_name()) {
+                let what = match listed.get(&segment.id) {
                     None => "the object is missing".to_owned(),
                     Some(length) if *length != segment.length => {
                         format!(
@@ -93,16 +195,41 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Every byte of every object. `live` is in order of id.
-    pub(super) async fn data(&self, live: &[v1::Segment], findings: &mut Findings) -> Result<()> {
+    /// Every byte of every object, and the extents that refer to it. `live` is in order of id.
+    async fn data(
+        &self,
+        live: &[v1::Segment],
+        mut after: u64,
+        findings: &mut Findings,
+    ) -> Result<()> {
         let bytes = live.iter().map(|segment| segment.length).sum();
         let bar = self.progress.stage("data", bytes, Unit::Bytes);
+        for page in live.chunks(segments::PAGE as usize) {
+            self.read_objects(page, after, &*bar, findings).await?;
+            if findings.stopped_at.is_none() {
+                self.places(after, findings).await?;
+            }
+            if findings.stopped_at.is_some() {
+                break;
+            }
+            after = page.last().map_or(after, |segment| segment.id);
+        }
+        Ok(())
+    }
+
+    async fn read_objects(
+        &self,
+        live: &[v1::Segment],
+        after: u64,
+        bar: &dyn Stage,
+        findings: &mut Findings,
+    ) -> Result<()> {
         let mut checks = futures::stream::iter(live)
             .map(|segment| async move { (segment, self.object(segment).await) })
             .buffered(self.options.threads.max(1))
             // Without the box, the compiler cannot prove that the operation is `Send`.
             .boxed();
-        let mut last = self.resume_after();
+        let mut last = after;
         loop {
             let next = tokio::select! {
                 biased;
@@ -174,5 +301,37 @@ impl Run<'_> {
             Ok(frames.iter().map(frame).collect())
         });
         checked.await.map_err(Error::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_listings_of_all_batches_cover_each_object_and_repeat_few() {
+        for stride in [1, 37, 1024] {
+            // The IDs of a later epoch are far from the others.
+            let ids = (0..20_000_u64).map(|it| ((it / 10_500) << 48) + it * stride);
+            let all: Vec<_> = ids
+                .map(|id| v1::Segment {
+                    id,
+                    ..Default::default()
+                })
+                .collect();
+            let names: Vec<_> = all
+                .iter()
+                .map(|it| SegmentId(it.id).object_name())
+                .collect();
+            let mut listed = 0;
+            for (batch, own) in all.chunks(1000).zip(names.chunks(1000)) {
+                let prefixes = id_prefixes(batch);
+                let is_listed =
+                    |name: &&String| prefixes.iter().any(|it| name[3..].starts_with(it.as_str()));
+                assert_eq!(own.iter().filter(is_listed).count(), own.len());
+                listed += names.iter().filter(is_listed).count();
+            }
+            assert!(listed < 3 * all.len(), "{stride}: {listed}");
+        }
     }
 }

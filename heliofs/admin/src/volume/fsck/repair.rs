@@ -1,6 +1,6 @@
 //! Repairs damage: from a second bucket, and from what the bucket and disk caches still hold.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,18 +153,13 @@ impl Run<'_> {
         if ids.is_empty() {
             return Ok(());
         }
-        let live = segments::live(self.session, 0).await?;
-        let known: BTreeMap<u64, v1::Segment> = live
-            .into_iter()
-            .map(|segment| (segment.id, segment))
-            .collect();
         let bar = self
             .progress
             .stage("from the other bucket", ids.len() as u64, Unit::Items);
         for damage in &mut findings.damages {
             bar.advance(1);
             // One that was freed meanwhile is not brought back.
-            let Some(segment) = known.get(&damage.id) else {
+            let Some(segment) = segments::record(self.session, damage.id).await? else {
                 continue;
             };
             let name = SegmentId(segment.id).object_name();

@@ -62,22 +62,50 @@ async fn check_marker(bucket: &Bucket, storage: &v1::StorageConfig) -> Result<()
         })
 }
 
-/// All segments that extents refer to, ascending, those behind `after`.
-pub(crate) async fn live(session: &Session, after: u64) -> Result<Vec<v1::Segment>> {
-    let mut all: Vec<v1::Segment> = Vec::new();
-    loop {
-        let ask = Ask::ListSegments(v1::ListSegments {
-            after: all.last().map_or(after, |segment| segment.id),
-            segments_max: PAGE,
-        });
-        let Answer::Segments(page) = session.maintain(ask).await? else {
-            return Err(other_answer());
-        };
-        all.extend(page.segments);
-        if page.end {
-            return Ok(all);
+/// Reads the segments that extents refer to, in ascending order and a page at a time.
+pub(crate) struct Live<'a> {
+    session: &'a Session,
+    /// `None` after the last page.
+    after: Option<u64>,
+}
+
+impl<'a> Live<'a> {
+    pub(crate) fn after(session: &'a Session, id: u64) -> Self {
+        Self {
+            session,
+            after: Some(id),
         }
     }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.after.is_none()
+    }
+
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<v1::Segment>>> {
+        let Some(after) = self.after else {
+            return Ok(None);
+        };
+        let page = list(self.session, after, PAGE).await?;
+        self.after = (!page.end).then(|| page.segments.last().map_or(after, |it| it.id));
+        Ok(Some(page.segments))
+    }
+}
+
+async fn list(session: &Session, after: u64, segments_max: u32) -> Result<v1::SegmentPage> {
+    let ask = Ask::ListSegments(v1::ListSegments {
+        after,
+        segments_max,
+    });
+    match session.maintain(ask).await? {
+        Answer::Segments(page) => Ok(page),
+        _ => Err(other_answer()),
+    }
+}
+
+/// The record of a segment, if extents refer to it.
+pub(crate) async fn record(session: &Session, id: u64) -> Result<Option<v1::Segment>> {
+    let page = list(session, id.saturating_sub(1), 1).await?;
+    Ok(page.segments.into_iter().find(|segment| segment.id == id))
 }
 
 /// What the metadata knows of ids, in their order; at most [`PAGE`] of them.
