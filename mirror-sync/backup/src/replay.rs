@@ -153,13 +153,23 @@ impl Reader {
     /// As [`Reader::rewind`]. With an `epoch`, only that history counts, and its last state holds
     /// for all later times.
     pub async fn rewind_in(&self, epoch: Option<Epoch>, at: &At) -> Result<(Replica, Vec<String>)> {
+        self.rewind_sparing(epoch, at, 0).await
+    }
+
+    /// As [`Reader::rewind_in`], but fails once the disk has fewer than `spare` free bytes.
+    pub(crate) async fn rewind_sparing(
+        &self,
+        epoch: Option<Epoch>,
+        at: &At,
+        spare: u64,
+    ) -> Result<(Replica, Vec<String>)> {
         let newest = self.contents.clone().only(epoch).newest();
         if newest.is_none() {
             return Err(self.archive.absent());
         }
         let replay = async |reader: &Self| {
             let plan = Plan::of(&reader.contents.clone().only(epoch), newest, at)?;
-            Ok(reader.run(plan, reader.replica()?, ()).await?.0)
+            Ok(reader.run(plan, reader.replica(spare)?, ()).await?.0)
         };
         match replay(self).await {
             Err(Error::Damaged { .. }) => {}
@@ -188,14 +198,14 @@ impl Reader {
     /// Shows every entry of a window to `observer`, including those before its first moment.
     pub async fn observe<O: Observer>(&self, window: &Window, observer: O) -> Result<O> {
         let (replica, observer) = self
-            .run(Plan::whole(window), self.replica()?, observer)
+            .run(Plan::whole(window), self.replica(0)?, observer)
             .await?;
         tokio::task::spawn_blocking(move || drop(replica)).await?;
         Ok(observer)
     }
 
-    pub(crate) fn replica(&self) -> Result<Replica> {
-        Replica::create(&self.scratch, VolumeId(self.contents.volume().id))
+    pub(crate) fn replica(&self, spare: u64) -> Result<Replica> {
+        Replica::create(&self.scratch, VolumeId(self.contents.volume().id), spare)
     }
 
     /// Downloads and applies side by side. Memory is bounded by the files in between.

@@ -57,7 +57,9 @@ impl Observer for () {}
 pub struct Replica {
     // The database must be closed before its directory is removed.
     records: Scratch,
-    _directory: TempDir,
+    directory: TempDir,
+    /// The bytes that must stay free on its disk.
+    spare: u64,
     volume: VolumeId,
     sums: Sums,
     at: Point,
@@ -89,9 +91,21 @@ fn object_note(key: &[u8], record: &Bytes, until: u64) -> Result<(Bytes, Bytes),
     Ok((object_key(id as u8, &id.to_be_bytes()), value.into()))
 }
 
+/// Fails unless the disk of a node's `directory` has this many free bytes.
+pub(crate) fn expect_free(directory: &Path, bytes: u64) -> Result {
+    let disk = nix::sys::statvfs::statvfs(directory).map_err(Error::local)?;
+    if disk.blocks_available().saturating_mul(disk.fragment_size()) < bytes {
+        return Err(Error::local(
+            "the node's disk has too little free space for a replay: run `heliofs backup verify` \
+             on another machine",
+        ));
+    }
+    Ok(())
+}
+
 impl Replica {
     /// An empty replica in a new directory below `parent`, which only this user can read.
-    pub(crate) fn create(parent: &Path, volume: VolumeId) -> Result<Self> {
+    pub(crate) fn create(parent: &Path, volume: VolumeId, spare: u64) -> Result<Self> {
         use std::os::unix::fs::PermissionsExt;
         let directory = tempfile::Builder::new()
             .prefix("heliofs-replay-")
@@ -100,7 +114,8 @@ impl Replica {
             .map_err(|error| Error::Local(format!("cannot create a directory: {error}")))?;
         Ok(Self {
             records: Scratch::create(directory.path())?,
-            _directory: directory,
+            directory,
+            spare,
             volume,
             sums: Sums::default(),
             at: Point::default(),
@@ -108,6 +123,14 @@ impl Replica {
             expected: BTreeMap::new(),
             notes_objects: false,
         })
+    }
+
+    /// No estimate can replace this check, because the node and other replays use the disk too.
+    fn write(&self, records: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -> Result {
+        if self.spare > 0 {
+            expect_free(self.directory.path(), self.spare)?;
+        }
+        Ok(self.records.write(records)?)
     }
 
     /// The moment that the records are of.
@@ -126,7 +149,7 @@ impl Replica {
             self.sums.add(&record.key, &record.value);
         }
         let records = records.into_iter().map(|it| (it.key, Some(it.value)));
-        Ok(self.records.write(records)?)
+        self.write(records)
     }
 
     /// Completes the checkpoint of the moment `at`.
@@ -210,7 +233,7 @@ impl Replica {
             }
         }
         let changes = overlay.into_changes().into_iter();
-        self.records.write(changes.map(|it| (it.key, it.new)))?;
+        self.write(changes.map(|it| (it.key, it.new)))?;
         Ok(is_whole)
     }
 
@@ -239,7 +262,7 @@ impl Replica {
             let notes = page.iter().map(|(key, it)| object_note(key, it, until));
             let notes: Vec<_> = notes.collect::<Result<_, _>>()?;
             let notes = notes.into_iter().map(|(key, note)| (key, Some(note)));
-            self.records.write(notes)?;
+            self.write(notes)?;
             Ok(true)
         })
     }
@@ -309,5 +332,29 @@ impl Replica {
             send(last);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_that_runs_short_of_space_stops_without_reporting_damage_and_frees_its_files() {
+        let parent = TempDir::new().unwrap();
+        let mut replica = Replica::create(parent.path(), VolumeId(1), 1).unwrap();
+        let records = || {
+            vec![v1::StoredRecord {
+                key: keys::counters(VolumeId(1)),
+                value: Bytes::new(),
+            }]
+        };
+        replica.load(records()).unwrap();
+        replica.spare = u64::MAX;
+        assert!(matches!(replica.load(records()), Err(Error::Local(_))));
+        let applied = replica.apply(&BackupLog::default(), |_| true, &mut ());
+        assert!(matches!(applied, Err(Error::Local(_))));
+        drop(replica);
+        assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 0);
     }
 }

@@ -3,7 +3,7 @@
 //! - `writer`: what the tasks of one backup share
 //! - `ship`: uploads the log; `checkpoint`: uploads all records; `catalog`: keeps the catalog current
 //! - `upkeep`: moves the horizon, and merges and expires files; `steady`: its clock
-//! - `drill`: verifies on a schedule
+//! - `drill`: verifies on a schedule; `turns`: which volume verifies or takes a checkpoint next
 //! - `watch`: demotes a volume that is behind or succeeded; `revocations`: repeats forgotten ones
 
 mod catalog;
@@ -12,6 +12,7 @@ mod drill;
 mod revocations;
 mod ship;
 mod steady;
+mod turns;
 mod upkeep;
 mod watch;
 mod writer;
@@ -24,11 +25,11 @@ use std::time::Duration;
 use heliofs_proto::ids::{Epoch, VolumeId};
 use heliofs_proto::v1::{self, StorageConfig, retain::Change};
 use meta_server::backup::Source;
-use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::turns::Turns;
 use self::writer::Writer;
 use crate::archive::Archive;
 use crate::error::{Error, Result};
@@ -170,10 +171,10 @@ struct Term {
     number: u64,
     /// The time between two checks for a successor.
     check_every: Duration,
-    /// One verification at a time, because each takes a core and a copy of a volume's records.
-    drills: Arc<Semaphore>,
+    /// Each verification takes a core and a copy of a volume's records.
+    drills: Arc<Turns>,
     /// After a promotion, every volume needs a checkpoint. Each takes a core and some buffers.
-    checkpoints: Arc<Semaphore>,
+    checkpoints: Arc<Turns>,
 }
 
 /// A running job. Dropping it stops the task and withdraws its status.
@@ -214,8 +215,8 @@ async fn supervise(
         source: source.clone(),
         number,
         check_every,
-        drills: Arc::new(Semaphore::new(1)),
-        checkpoints: Arc::new(Semaphore::new(2)),
+        drills: Arc::new(Turns::new(1)),
+        checkpoints: Arc::new(Turns::new(2)),
     };
     let mut requests = source.requests();
     let mut running: HashMap<VolumeId, Running> = HashMap::new();

@@ -1,6 +1,6 @@
 //! Checks a backup without writing to any bucket.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use blockstore::Bucket;
@@ -95,7 +95,7 @@ pub(crate) async fn survey(archive: &Archive) -> Result<(Contents, Vec<String>)>
         contents = archive.contents().await?;
     }
     let (listed, mut problems) = (contents.index.clone(), structure(&contents));
-    let orphans = listed.orphans();
+    let orphans: BTreeSet<Name> = listed.orphans().into_iter().collect();
     for name in listed.names().filter(|name| !orphans.contains(name)) {
         let wrong = match (&checked[&name], name) {
             (Checked::Damaged(why), _) => Some(why.clone()),
@@ -151,6 +151,16 @@ pub async fn verify(
     buckets: &[Bucket],
     uploaded: Option<Position>,
 ) -> Result<Verified> {
+    verify_sparing(reader, buckets, uploaded, 0).await
+}
+
+/// As [`verify`], but fails once the disk has fewer than `spare` free bytes.
+pub(crate) async fn verify_sparing(
+    reader: &Reader,
+    buckets: &[Bucket],
+    uploaded: Option<Position>,
+    spare: u64,
+) -> Result<Verified> {
     let (contents, mut problems) = survey(&reader.archive).await?;
     let reader = Reader {
         contents,
@@ -170,7 +180,7 @@ pub async fn verify(
     }
     let storage = reader.contents.volume().storage.unwrap_or_default();
     let objects = match storage.encryption.is_none() || reader.key.is_some() {
-        true => Some(replay_all(&reader, &windows, buckets).await?),
+        true => Some(replay_all(&reader, &windows, buckets, spare).await?),
         false => None,
     };
     Ok(Verified {
@@ -182,10 +192,15 @@ pub async fn verify(
 }
 
 /// Returns the number of objects that were found.
-async fn replay_all(reader: &Reader, windows: &[Window], buckets: &[Bucket]) -> Result<u64> {
+async fn replay_all(
+    reader: &Reader,
+    windows: &[Window],
+    buckets: &[Bucket],
+    spare: u64,
+) -> Result<u64> {
     let (mut found, mut latest) = (0, None);
     for window in windows {
-        let checked = replay_window(reader, window, buckets).await;
+        let checked = replay_window(reader, window, buckets, spare).await;
         // A long verification can outlast the retention of what it began with.
         let is_expired = async || {
             let horizon = reader.archive.contents().await?.horizon();
@@ -210,7 +225,7 @@ async fn replay_all(reader: &Reader, windows: &[Window], buckets: &[Bucket]) -> 
     }
     // A recovery would begin with the newest checkpoint, whose records have not been decoded yet.
     if windows.last().is_some_and(|it| it.checkpoints.len() > 1) {
-        let (replica, problems) = reader.rewind(&At::Latest).await?;
+        let (replica, problems) = reader.rewind_sparing(None, &At::Latest, spare).await?;
         tokio::task::spawn_blocking(move || drop(replica)).await?;
         if !problems.is_empty() {
             return Err(Error::Damaged { problems, latest });
@@ -219,8 +234,13 @@ async fn replay_all(reader: &Reader, windows: &[Window], buckets: &[Bucket]) -> 
     Ok(found)
 }
 
-async fn replay_window(reader: &Reader, window: &Window, buckets: &[Bucket]) -> Result<u64> {
-    let mut replica = reader.replica()?;
+async fn replay_window(
+    reader: &Reader,
+    window: &Window,
+    buckets: &[Bucket],
+    spare: u64,
+) -> Result<u64> {
+    let mut replica = reader.replica(spare)?;
     replica.notes_objects = true;
     for &checkpoint in &window.checkpoints[1..] {
         let manifest = reader.archive.require(Name::Checkpoint(checkpoint), 0);
@@ -238,9 +258,7 @@ async fn replay_window(reader: &Reader, window: &Window, buckets: &[Bucket]) -> 
         found += needed.len() as u64;
         for bucket in buckets {
             if !needed.is_empty() {
-                let listed = bucket.list(&format!("{group:02x}")).await?;
-                let listed: HashMap<String, u64> = listed.into_iter().collect();
-                needed.retain(|it| listed.get(&it.segment.object_name()) != Some(&it.length));
+                needed = missing_in(bucket, group, needed).await?;
             }
         }
         absent.append(&mut needed);
@@ -251,6 +269,27 @@ async fn replay_window(reader: &Reader, window: &Window, buckets: &[Bucket]) -> 
     }
     let horizon = reader.archive.contents().await?.horizon();
     report(absent, window, horizon).map(|()| found)
+}
+
+/// Those of a directory's objects, in ascending order, that the bucket does not have at full length.
+async fn missing_in(bucket: &Bucket, group: u8, mut needed: Vec<Needed>) -> Result<Vec<Needed>> {
+    let mut present = vec![false; needed.len()];
+    let directory = format!("{group:02x}/");
+    let mut listing = bucket.list_pages(&directory);
+    while let Some(page) = listing.next().await {
+        for (name, length) in page? {
+            if let Some(digits) = name.strip_prefix(directory.as_str())
+                && let Ok(id) = u64::from_str_radix(digits, 16)
+                && let Ok(at) = needed.binary_search_by_key(&id, |it| it.segment.0)
+            {
+                present[at] |=
+                    needed[at].length == length && needed[at].segment.object_name() == name;
+            }
+        }
+    }
+    let mut present = present.into_iter();
+    needed.retain(|_| present.next() == Some(false));
+    Ok(needed)
 }
 
 /// Objects that were released while they were being looked for are not damage.

@@ -7,8 +7,8 @@ use blockstore::AgeKey;
 use bytes::Bytes;
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1::{BackupManifest, BackupPieces, BackupRecords, CopyEnd, retain::Change};
-use meta_core::keys;
 use meta_core::records::{HeadRecord, Record};
+use meta_core::{keys, query};
 use meta_leader::clock::now;
 use meta_server::store::State;
 use tokio::sync::mpsc;
@@ -68,14 +68,27 @@ pub(super) async fn take(writer: &Writer<'_>) -> Result {
 
 async fn store(writer: &Writer<'_>) -> Result {
     let (source, volume) = (&writer.term.source, writer.job.volume);
-    let turn = writer.term.checkpoints.acquire().await;
-    let turn = turn.map_err(Error::local)?;
+    let counters = query::counters(&source.node().state.view(), volume)?;
+    let items = counters.used_inodes.saturating_add(counters.segments);
+    let turn = writer
+        .term
+        .checkpoints
+        .take(items.saturating_mul(BYTES_PER_OPERATION))
+        .await?;
     let operations = writer.operations.load(Ordering::Relaxed);
     let (state, key) = (source.node().state.clone(), writer.key.clone());
     let (sender, mut receiver) = mpsc::channel(1);
     let read = tokio::task::spawn_blocking(move || read(&state, volume, key.as_deref(), &sender));
     let mut parts = 0;
     while let Some((position, pieces)) = receiver.recv().await {
+        // The reader's snapshot keeps every record that changes meanwhile on the disk. Only the
+        // last part can be short, and by then the snapshot is released.
+        let is_full = pieces.iter().map(Bytes::len).sum::<usize>() >= PART_BYTES;
+        if is_full && source.node().room().is_short() {
+            return Err(Error::local(
+                "the node's disk has too little free space for a checkpoint",
+            ));
+        }
         let name = Name::Part(position, parts);
         writer.write(name, &BackupPieces { pieces }).await?;
         parts += 1;

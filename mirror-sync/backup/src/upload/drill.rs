@@ -9,19 +9,19 @@ use blockstore::Bucket;
 use heliofs_proto::v1::BackupVerification;
 use meta_leader::clock::now;
 use meta_server::backup::Source;
-use nix::sys::statvfs::statvfs;
 
 use super::writer::Writer;
 use super::{LOOK_EVERY, catalog};
 use crate::archive::Archive;
 use crate::error::{Error, Result};
 use crate::replay::Reader;
-use crate::verify::verify;
+use crate::replica::expect_free;
+use crate::verify::verify_sparing;
 
 /// Below the node's data directory, whose disk is meant for a volume's records.
 const SCRATCH: &str = "backup-verify";
 
-/// A replay needs at most this many times the size of the backup's files.
+/// A replay is expected to need this many times the size of the backup's files.
 const SPACE_FACTOR: u64 = 4;
 
 /// A verification must not bring the node near the limit at which it rejects writes.
@@ -92,18 +92,14 @@ async fn repair(writer: &Writer<'_>) {
 
 async fn drill(writer: &Writer<'_>) -> Result {
     let (source, job) = (&writer.term.source, writer.job);
-    let _turn = writer.term.drills.acquire().await.map_err(Error::local)?;
+    let bytes = writer.index().bytes();
+    let _turn = writer.term.drills.take(bytes).await?;
     let scratch = scratch(source);
     tokio::fs::create_dir_all(&scratch)
         .await
         .map_err(Error::local)?;
-    let disk = statvfs(&scratch).map_err(Error::local)?;
-    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
-    if writer.key.is_none() && free < SPACE_FACTOR * writer.index().bytes() + SPACE_SPARE {
-        return Err(Error::local(
-            "the node's disk has too little free space for a replay: run `heliofs backup verify` \
-             on another machine",
-        ));
+    if writer.key.is_none() {
+        expect_free(&scratch, SPACE_FACTOR * bytes + SPACE_SPARE)?;
     }
     let second = source
         .node()
@@ -122,7 +118,7 @@ async fn drill(writer: &Writer<'_>) -> Result {
             key: None,
             scratch,
         };
-        verify(&reader, &buckets, uploaded).await
+        verify_sparing(&reader, &buckets, uploaded, SPACE_SPARE).await
     };
     match verified.await {
         // The damage may have happened after this verification had read the file.
