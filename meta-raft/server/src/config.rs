@@ -35,7 +35,7 @@ pub struct RaftTimings {
     pub election_min: Duration,
     /// See `election_min`.
     pub election_max: Duration,
-    /// Sending and installing one snapshot may take this long.
+    /// The transfer of a snapshot may go without progress for this long.
     pub snapshot_timeout: Duration,
 }
 

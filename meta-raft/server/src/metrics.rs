@@ -191,10 +191,13 @@ impl Metrics {
         })
     }
 
-    /// Starts the probe that readiness depends on, and exports the node's failed votes.
+    /// Starts the probe that readiness depends on, and exports the metrics of calls to peers.
     pub(crate) fn watch_quorum(&self, node: &NodeContext) {
         let failed_votes = node.raft.dialer.failed_votes.total.clone();
         register(&self.registry, Ok(failed_votes));
+        let snapshots = node.raft.dialer.snapshot_bytes.clone();
+        register(&self.registry, Ok(snapshots.sent));
+        register(&self.registry, Ok(snapshots.reused));
         let (reads, leadership) = (node.reads.clone(), node.leadership.clone());
         let probe = node.raft.quorum.clone();
         node.tasks

@@ -10,9 +10,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
+use heliofs_proto::v1::elections_server::ElectionsServer;
 use heliofs_proto::v1::raft_transport_server::RaftTransportServer;
 use meta_transport::Dial;
 use meta_transport::accept::{Caller, Protocol, accept};
+use nix::sys::socket::{Backlog, listen};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, ServerState, SnapshotPolicy};
 use tokio::net::TcpListener;
@@ -38,6 +40,7 @@ use crate::proposer::Proposer;
 use crate::raft::Raft;
 use crate::raft::admin::RaftAdmin;
 use crate::raft::departure::{AppendEnds, DepartureWatch};
+use crate::raft::elections::ElectionsService;
 use crate::raft::failures;
 use crate::raft::machine::StateMachine;
 use crate::raft::members::{self, Members};
@@ -148,6 +151,9 @@ impl Node {
         let listener = TcpListener::bind(config.listen)
             .await
             .map_err(listen_error)?;
+        // All clients connect at once after an election. With the default backlog of 128, the kernel
+        // would drop most of them, and they would retry only after a second.
+        listen(&listener, Backlog::MAXCONN).map_err(|errno| listen_error(errno.into()))?;
         let local_addr = listener.local_addr().map_err(listen_error)?;
         let address = config
             .advertise
@@ -277,11 +283,17 @@ impl Node {
         });
 
         let transport = TransportService::new(raft.clone(), state, reads, identity, ends, cancel);
+        let (incoming, log) = (transport.incoming.clone(), context.log.clone());
+        context
+            .tasks
+            .spawn(incoming.run(log, context.cancel.clone()));
         let transport = RaftTransportServer::new(transport)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         // Observers are registered before the first entry is applied, and before this node can lead.
         let (routes, shown) = crate::grpc::start(&context);
+        let elections = ElectionsServer::new(ElectionsService(context.leadership.clone()));
+        let routes = routes.add_service(Guarded::new(elections, authority.clone()));
         let routes = routes.add_service(Guarded::new(transport, authority));
         if context.config.reads == ReadMode::LeaderLease {
             // Before it stopped, this node may have promised a leader not to vote for others for so long.

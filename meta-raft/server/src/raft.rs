@@ -16,6 +16,7 @@ pub(crate) mod addresses;
 pub mod admin;
 mod append_stream;
 pub mod departure;
+pub(crate) mod elections;
 mod failed_votes;
 pub mod failures;
 pub mod formation;

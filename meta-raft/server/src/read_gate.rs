@@ -215,15 +215,23 @@ impl Shared {
 
     async fn applied(&self, index: u64) -> Result<(), ReadError> {
         // This is the usual case, and waiting would copy all of the metrics and set a timer.
-        let applied = self.raft.data_metrics().borrow_watched().last_applied;
-        if applied.is_some_and(|applied| applied.index >= index) {
-            return Ok(());
-        }
-        let wait = self.raft.wait(Some(self.round_max));
-        match wait.applied_index_at_least(Some(index), "read").await {
-            Ok(_) => Ok(()),
-            Err(WaitError::Timeout(..)) => Err(ReadError::NoQuorum),
-            Err(WaitError::ShuttingDown) => Err(ReadError::Fatal("shutting down".to_owned())),
+        let last_applied = || self.raft.data_metrics().borrow_watched().last_applied;
+        loop {
+            let applied = last_applied();
+            if applied.is_some_and(|applied| applied.index >= index) {
+                return Ok(());
+            }
+            let wait = self.raft.wait(Some(self.round_max));
+            match wait.applied_index_at_least(Some(index), "read").await {
+                Ok(_) => return Ok(()),
+                // A leader with a backlog is only slow. An error would end all of its streams.
+                Err(WaitError::Timeout(..))
+                    if self.raft.is_leader() && last_applied() > applied => {}
+                Err(WaitError::Timeout(..)) => return Err(ReadError::NoQuorum),
+                Err(WaitError::ShuttingDown) => {
+                    return Err(ReadError::Fatal("shutting down".to_owned()));
+                }
+            }
         }
     }
 }

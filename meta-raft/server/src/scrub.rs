@@ -4,24 +4,35 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::VolumeId;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::damage::Damage;
 use crate::store::State;
 
-/// Records a second at most: a million inodes, of some four records each, in less than two minutes.
-const RATE: f64 = 50_000.0;
+/// A pass pauses for this many times as long as it has worked, so it takes a tenth of one thread.
+/// Unlike a rate of records, this also holds for large records, slow disks and busy nodes.
+const PAUSE_FACTOR: u32 = 9;
+/// Bounds how long a shutdown waits for a pause.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The node rests for this many times as long as a pass took, which makes 2% of a thread overall.
+/// Slower passes would instead keep their RocksDB snapshot, and the space it pins, all the time.
+const REST_FACTOR: u32 = 4;
 
-/// Until cancelled. `every`: from the begin of one pass over all volumes to the begin of the next; zero: never.
+/// The time until the next pass, after one that `took` this long.
+fn rest(every: Duration, took: Duration) -> Duration {
+    every.saturating_sub(took).max(took * REST_FACTOR)
+}
+
+/// Until cancelled. Passes over all volumes begin at least `every` apart; zero: never.
 pub async fn run(state: State, damage: Damage, every: Duration, cancel: CancellationToken) {
     if every.is_zero() {
         return;
     }
-    let mut ticks = tokio::time::interval(every);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // What was just opened, or is being loaded, need not be read at once.
-    ticks.tick().await;
-    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
+    let mut wait = every;
+    while cancel.run_until_cancelled(sleep(wait)).await.is_some() {
+        let began = Instant::now();
         for volume in state.volumes() {
             let (state, damage, cancel) = (state.clone(), damage.clone(), cancel.clone());
             let (volume, name) = (VolumeId(volume.id), volume.name);
@@ -30,16 +41,16 @@ pub async fn run(state: State, damage: Damage, every: Duration, cancel: Cancella
                 tracing::error!(volume = name, %error, "a scrub failed");
             }
         }
+        wait = rest(every, began.elapsed());
     }
 }
 
 fn pass(state: &State, damage: &Damage, volume: VolumeId, cancel: &CancellationToken) {
     let began = Instant::now();
-    let mut read = 0;
-    let scrubbed = state.scrub(volume, |records| {
-        read += records;
-        let due = Duration::from_secs_f64(read as f64 / RATE);
-        std::thread::sleep(due.saturating_sub(began.elapsed()));
+    let mut resumed = began;
+    let scrubbed = state.scrub(volume, |_| {
+        std::thread::sleep((resumed.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+        resumed = Instant::now();
         !cancel.is_cancelled()
     });
     match scrubbed {
@@ -62,5 +73,17 @@ fn pass(state: &State, damage: &Damage, volume: VolumeId, cancel: &CancellationT
             state.note_rot(volume, &scrubbed);
         }
         Err(corruption) => damage.report("the records for a scrub", &corruption),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_passes_keep_the_interval_and_long_ones_take_a_fifth_of_the_time() {
+        let minutes = |count: u64| Duration::from_secs(60 * count);
+        assert_eq!(rest(minutes(10), minutes(1)), minutes(9));
+        assert_eq!(rest(minutes(10), minutes(600)), minutes(2400));
     }
 }

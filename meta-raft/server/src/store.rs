@@ -37,8 +37,10 @@ mod pins;
 mod scratch;
 mod scrub;
 mod seal;
+pub(crate) mod segment_index;
 mod shown;
 pub mod state;
+mod tuning;
 pub mod view;
 mod writer;
 

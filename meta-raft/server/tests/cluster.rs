@@ -1,5 +1,7 @@
 //! Three nodes in one process: elections, restarts, snapshots, identity, digests.
 
+mod joining;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

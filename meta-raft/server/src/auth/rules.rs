@@ -11,6 +11,7 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.RaftTransport/Vote", ADMINS),
     ("/heliofs.v1.RaftTransport/Append", ADMINS),
     ("/heliofs.v1.RaftTransport/InstallSnapshot", ADMINS),
+    ("/heliofs.v1.RaftTransport/TransferSnapshot", ADMINS),
     ("/heliofs.v1.RaftTransport/TransferLeader", ADMINS),
     ("/heliofs.v1.RaftTransport/ReadIndex", ADMINS),
     (
@@ -72,6 +73,7 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Changelog/Follow", &[Volume, Replication]),
     ("/heliofs.v1.Changelog/Copy", &[Replication]),
     ("/heliofs.v1.Changelog/Hold", &[Replication]),
+    ("/heliofs.v1.Elections/AwaitLeader", &[Volume]),
     ("/heliofs.v1.Sessions/Attach", &[Volume]),
     ("/heliofs.v1.Regions/Exchange", &[Replication]),
     ("/heliofs.v1.Regions/Leave", &[Replication]),
@@ -89,6 +91,7 @@ const OF_DIRECTORIES: &[&str] = &[
     "/heliofs.v1.Admin/MirrorWait",
     "/heliofs.v1.Admin/LocateVolume",
     "/heliofs.v1.Changelog/Follow",
+    "/heliofs.v1.Elections/AwaitLeader",
     "/heliofs.v1.Sessions/Attach",
 ];
 

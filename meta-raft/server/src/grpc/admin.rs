@@ -277,7 +277,10 @@ impl Admin for AdminService {
             Joining::Votes => 0,
             Joining::CatchingUp { behind } => behind,
         };
-        Ok(Response::new(v1::AddNodeResponse { behind }))
+        Ok(Response::new(v1::AddNodeResponse {
+            behind,
+            snapshot_bytes: self.raft.dialer.snapshot_bytes.total(),
+        }))
     }
 
     async fn remove_node(

@@ -36,6 +36,7 @@ use super::append_stream::{Answer, AppendLink};
 use super::failed_votes::FailedVotes;
 use super::members::MembersWatch;
 use super::purge::LogHolds;
+use super::snapshot::outgoing::{self, Outgoing, SnapshotBytes};
 use super::snapshot::{self, SnapshotData};
 use super::types::{LogId, RaftPeer, Snapshot, TypeConfig, Vote};
 use super::wire;
@@ -46,6 +47,8 @@ use crate::store::identity::Identity;
 
 /// Chunks of a snapshot that wait for the network.
 const SNAPSHOT_CHUNKS_AHEAD: usize = 4;
+/// The pause before an interrupted transfer of a snapshot continues.
+const SNAPSHOT_RETRY: Duration = Duration::from_millis(250);
 /// After a snapshot was installed its peer is sent entries by then. From there on openraft keeps what it needs.
 const APPENDS_BEGIN_WITHIN: Duration = Duration::from_secs(30);
 /// Windows that hold a few of the largest appends, so that a round trip does not limit the rate.
@@ -105,6 +108,7 @@ pub struct Dialer {
     holds: LogHolds,
     members: MembersWatch,
     pub(crate) failed_votes: Arc<FailedVotes>,
+    pub(crate) snapshot_bytes: SnapshotBytes,
 }
 
 impl Dialer {
@@ -124,6 +128,7 @@ impl Dialer {
             token,
             dial: dial.with_cached_names(),
             failed_votes: Arc::new(FailedVotes::new()),
+            snapshot_bytes: SnapshotBytes::new(),
             connect_timeout: patience / 2,
             idle_max: patience,
         }
@@ -357,6 +362,112 @@ impl PeerNetwork {
         wire::vote_response_from_wire(response.into_inner()).map_err(bad)
     }
 
+    /// Returns the peer's vote. Fails after `stall_max` without progress.
+    async fn send_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        stall_max: Duration,
+    ) -> RpcResult<Vote> {
+        // openraft does not keep what the peer needs next.
+        let next = snapshot.meta.last_log_id.next_index();
+        let hold = self.dialer.holds.hold_for_joining(next);
+        let header = snapshot::header(&vote, &snapshot.meta);
+        let data = snapshot.snapshot;
+        let vote = match self.resumes_snapshots().await {
+            Ok(true) => self.send_blocks(data, header, stall_max).await?,
+            Ok(false) => self.send_chunks(data, header, stall_max).await?,
+            Err(error) => {
+                // openraft takes a checkpoint for each attempt, which flushes the state and pauses
+                // the apply task. The next one therefore waits until the peer is back.
+                drop((hold, data));
+                tracing::info!(node = self.target, %error, "waiting for a node that needs a snapshot");
+                while self.resumes_snapshots().await.is_err() {
+                    tokio::time::sleep(SNAPSHOT_RETRY).await;
+                }
+                return Err(error);
+            }
+        };
+        tokio::spawn(async move {
+            tokio::time::sleep(APPENDS_BEGIN_WITHIN).await;
+            drop(hold);
+        });
+        wire::vote_from_wire(vote).map_err(bad)
+    }
+
+    /// `false` means that the peer is of an earlier release.
+    async fn resumes_snapshots(&mut self) -> RpcResult<bool> {
+        let (client, probe) = (self.client()?, v1::TransferSnapshotRequest::default());
+        match outgoing::call(client, probe, self.dialer.idle_max).await {
+            Ok(_) => Ok(true),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(false),
+            Err(status) => Err(rpc_error(&status)),
+        }
+    }
+
+    /// Retries with the same checkpoint, because compactions replace the files of a later one.
+    async fn send_blocks(
+        &mut self,
+        data: SnapshotData,
+        header: v1::SnapshotHeader,
+        stall_max: Duration,
+    ) -> RpcResult<Option<v1::RaftVote>> {
+        let bytes = self.dialer.snapshot_bytes.clone();
+        let transfer = Outgoing::new(data, header, stall_max, bytes).await;
+        let mut transfer = transfer.map_err(|status| rpc_error(&status))?;
+        let mut logged = None;
+        loop {
+            let client = self.client()?;
+            let status = match transfer.attempt(&client).await {
+                Ok(vote) => return Ok(vote),
+                Err(status) => status,
+            };
+            if logged.replace(status.code()) != Some(status.code()) {
+                tracing::warn!(node = self.target, %status, "the transfer of a snapshot was interrupted");
+            }
+            if transfer.is_stalled() || status.code() == tonic::Code::Unimplemented {
+                return Err(rpc_error(&status));
+            }
+            tokio::time::sleep(SNAPSHOT_RETRY).await;
+        }
+    }
+
+    /// Sends a snapshot as one stream, which is all that earlier releases accept.
+    async fn send_chunks(
+        &mut self,
+        data: SnapshotData,
+        header: v1::SnapshotHeader,
+        stall_max: Duration,
+    ) -> RpcResult<Option<v1::RaftVote>> {
+        let mut client = self.client()?;
+        let (sender, receiver) = mpsc::channel(SNAPSHOT_CHUNKS_AHEAD);
+        let progressed = Arc::new(Mutex::new(Instant::now()));
+        let (progress, sent) = (progressed.clone(), self.dialer.snapshot_bytes.sent.clone());
+        let target = self.target;
+        // Reading files blocks; the channel's bound keeps it in step with the network. A failure shows as a stream that ends
+        // without its last chunk, which the receiver refuses.
+        tokio::task::spawn_blocking(move || {
+            let read = snapshot::read_chunks(data.path(), header, |chunk| {
+                *progress.lock() = Instant::now();
+                sent.inc_by(chunk.data.len() as u64);
+                sender.blocking_send(chunk).is_ok()
+            });
+            if let Err(error) = read {
+                tracing::error!(%error, target, "cannot read a snapshot");
+            }
+        });
+        let mut call = std::pin::pin!(client.install_snapshot(ReceiverStream::new(receiver)));
+        loop {
+            let left = stall_max.saturating_sub(progressed.lock().elapsed());
+            let response = timeout(left, &mut call).await;
+            if response.is_ok() || left.is_zero() {
+                return Ok(in_time(response, "the snapshot made no progress")?
+                    .into_inner()
+                    .vote);
+            }
+        }
+    }
+
     async fn link(&mut self) -> RpcResult<&mut AppendLink> {
         self.follow_peer();
         // Answers that nobody waited for would be taken for those of the next requests.
@@ -440,38 +551,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.client()?;
-        // openraft does not keep what the peer needs next.
-        let next = snapshot.meta.last_log_id.next_index();
-        let hold = self.dialer.holds.hold_for_joining(next);
-        let header = snapshot::header(&vote, &snapshot.meta);
-        let (sender, receiver) = mpsc::channel(SNAPSHOT_CHUNKS_AHEAD);
-        let data = snapshot.snapshot;
-        // Reading files blocks; the channel's bound keeps it in step with the network. A failure shows as a stream that ends
-        // without its last chunk, which the receiver refuses.
-        let reader = tokio::task::spawn_blocking(move || {
-            snapshot::read_chunks(data.path(), header, |chunk| {
-                sender.blocking_send(chunk).is_ok()
-            })
-        });
-        let call = client.install_snapshot(ReceiverStream::new(receiver));
-        let target = self.target;
-        let response = tokio::select! {
-            response = timeout(option.hard_ttl(), call) => response,
-            closed = cancel => return Err(StreamingError::Closed(closed)),
-        };
-        match reader.await {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::error!(%error, target, "cannot read a snapshot"),
-            Err(error) => tracing::error!(%error, target, "reading a snapshot panicked"),
+        tokio::select! {
+            sent = self.send_snapshot(vote, snapshot, option.hard_ttl()) => {
+                Ok(SnapshotResponse::new(sent?))
+            }
+            closed = cancel => Err(StreamingError::Closed(closed)),
         }
-        let response = in_time(response, "the snapshot was not installed in time")?;
-        let vote = wire::vote_from_wire(response.into_inner().vote).map_err(bad)?;
-        tokio::spawn(async move {
-            tokio::time::sleep(APPENDS_BEGIN_WITHIN).await;
-            drop(hold);
-        });
-        Ok(SnapshotResponse::new(vote))
     }
 
     async fn transfer_leader(

@@ -148,7 +148,15 @@ impl PurgeDriver {
             if let Err(error) = self.look().await {
                 tracing::warn!(%error, "cannot trim the log");
             }
+            if let Err(error) = self.reclaim().await {
+                tracing::warn!(%error, "files of the purged log remain until the next compaction");
+            }
         }
+    }
+
+    async fn reclaim(&self) -> std::io::Result<()> {
+        let log = self.log.clone();
+        tokio::task::spawn_blocking(move || log.reclaim()).await?
     }
 
     async fn look(&self) -> Result<(), Box<dyn Error>> {

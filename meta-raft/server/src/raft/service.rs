@@ -19,10 +19,10 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use super::Raft;
 use super::departure::AppendEnds;
 use super::network::{header, hex};
-use super::snapshot::Receiver;
-use super::types::SnapshotMeta;
+use super::snapshot::incoming::Incoming;
+use super::snapshot::{Receiver, disk, on_disk, parse_header};
 use super::wire::{self, BadMessage, VoteKind};
-use crate::grpc::checks::{Answer, internal};
+use crate::grpc::checks::Answer;
 use crate::read_gate::{ReadError, ReadGate};
 use crate::store::State;
 use crate::store::identity::Identity;
@@ -38,6 +38,7 @@ pub struct TransportService {
     identity: Identity,
     ends: AppendEnds,
     cancel: CancellationToken,
+    pub(crate) incoming: Incoming,
     /// What was said already: whoever is refused asks again many times a second.
     told: Mutex<BTreeSet<String>>,
 }
@@ -68,6 +69,7 @@ impl TransportService {
         cancel: CancellationToken,
     ) -> Self {
         Self {
+            incoming: Incoming::new(raft.clone(), state.clone()),
             raft,
             state,
             reads,
@@ -213,33 +215,12 @@ impl RaftTransport for TransportService {
         let from = self.admit(request.metadata(), request.extensions()).await?;
         let mut chunks = request.into_inner();
         let first = chunks.message().await?;
-        let header = first
-            .and_then(|chunk| chunk.header)
-            .ok_or_else(|| Status::invalid_argument("a snapshot must begin with its header"))?;
-        let vote = wire::vote_from_wire(header.vote).map_err(bad)?;
-        let meta = SnapshotMeta {
-            last_log_id: header.last_log_id.map(wire::log_id_from_wire),
-            last_membership: wire::stored_membership_from_wire(
-                header.membership_log_id,
-                header.membership,
-            )
-            .map_err(bad)?,
-        };
+        let (vote, meta) = parse_header(first.and_then(|chunk| chunk.header))?;
         tracing::info!(from, last = ?meta.last_log_id, "receiving a snapshot");
-        let disk = |error: std::io::Error| match error.kind() {
-            std::io::ErrorKind::InvalidData => Status::data_loss(error.to_string()),
-            _ => Status::internal(format!("cannot write the snapshot: {error}")),
-        };
         let path = self.state.receiving().map_err(disk)?;
         let mut receiver = Receiver::new(path);
         while let Some(chunk) = chunks.message().await? {
-            receiver = tokio::task::spawn_blocking(move || {
-                receiver.chunk(&chunk)?;
-                Ok(receiver)
-            })
-            .await
-            .map_err(internal)?
-            .map_err(disk)?;
+            receiver = on_disk(move || receiver.chunk(&chunk).map(|()| receiver)).await?;
         }
         let snapshot = Snapshot {
             meta,
@@ -253,6 +234,15 @@ impl RaftTransport for TransportService {
         Ok(Response::new(v1::SnapshotResponse {
             vote: Some(wire::vote_to_wire(&response.vote)),
         }))
+    }
+
+    async fn transfer_snapshot(
+        &self,
+        request: Request<v1::TransferSnapshotRequest>,
+    ) -> Answer<v1::TransferSnapshotResponse> {
+        let from = self.admit(request.metadata(), request.extensions()).await?;
+        let response = self.incoming.step(from, request.into_inner()).await?;
+        Ok(Response::new(response))
     }
 
     async fn transfer_leader(

@@ -1,4 +1,11 @@
 //! Snapshots in transit: a checkpoint's files, in chunks with checksums.
+//!
+//! `outgoing` and `incoming` are the two sides of a resumable transfer. The stream of chunks in
+//! this file cannot resume, and is used only with nodes of earlier releases.
+
+mod blocks;
+pub(crate) mod incoming;
+pub(crate) mod outgoing;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -8,9 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use heliofs_proto::v1;
+use tonic::Status;
 
 use super::types::{SnapshotMeta, Vote};
-use super::wire;
+use super::wire::{self, BadMessage};
+use crate::grpc::checks::internal;
 
 /// Data of one chunk: well below the largest gRPC message.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -70,6 +79,52 @@ pub(super) fn header(vote: &Vote, meta: &SnapshotMeta) -> v1::SnapshotHeader {
     }
 }
 
+/// The inverse of [`header`].
+pub(super) fn parse_header(
+    header: Option<v1::SnapshotHeader>,
+) -> Result<(Vote, SnapshotMeta), Status> {
+    let bad = |error: BadMessage| Status::invalid_argument(error.to_string());
+    let header =
+        header.ok_or_else(|| Status::invalid_argument("a snapshot must begin with its header"))?;
+    let membership = wire::stored_membership_from_wire(header.membership_log_id, header.membership);
+    let meta = SnapshotMeta {
+        last_log_id: header.last_log_id.map(wire::log_id_from_wire),
+        last_membership: membership.map_err(bad)?,
+    };
+    Ok((wire::vote_from_wire(header.vote).map_err(bad)?, meta))
+}
+
+pub(super) fn disk(error: io::Error) -> Status {
+    match error.kind() {
+        io::ErrorKind::InvalidData => Status::data_loss(error.to_string()),
+        _ => Status::internal(format!("cannot read or write the snapshot: {error}")),
+    }
+}
+
+/// Runs file I/O on a thread that may block.
+pub(super) async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(internal)?.map_err(disk)
+}
+
+/// The files of a checkpoint that are sent. Blocks.
+fn file_names(path: &Path) -> io::Result<Vec<String>> {
+    let mut names: Vec<String> = Vec::new();
+    for entry in std::fs::read_dir(path)? {
+        let entry = entry?;
+        let name = entry.file_name().into_string();
+        let name = name.map_err(|name| io::Error::other(format!("invalid file name {name:?}")))?;
+        // RocksDB keeps a checkpoint's files in one flat directory; LOCK and LOG are the reader's.
+        if entry.file_type()?.is_file() && name != "LOCK" && !name.starts_with("LOG") {
+            names.push(name);
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
 /// Reads a checkpoint as chunks, calling `send` with each; stops when `send` says so by returning false. Blocks.
 pub(super) fn read_chunks(
     path: &Path,
@@ -83,18 +138,7 @@ pub(super) fn read_chunks(
     if !send(first) {
         return Ok(false);
     }
-    let mut names: Vec<String> = Vec::new();
-    for entry in std::fs::read_dir(path)? {
-        let entry = entry?;
-        let name = entry.file_name().into_string();
-        let name = name.map_err(|name| io::Error::other(format!("invalid file name {name:?}")))?;
-        // RocksDB keeps a checkpoint's files in one flat directory; LOCK and LOG are the reader's.
-        if entry.file_type()?.is_file() && name != "LOCK" && !name.starts_with("LOG") {
-            names.push(name);
-        }
-    }
-    names.sort();
-    for name in names {
+    for name in file_names(path)? {
         let mut file = File::open(path.join(&name))?;
         let mut begun = false;
         loop {

@@ -56,6 +56,11 @@ impl StateDirectory {
         (self.path(number) == path).then_some(number)
     }
 
+    /// Where a snapshot is received. It survives a restart, so that the transfer can resume.
+    pub(super) fn incoming_path(&self) -> PathBuf {
+        self.data_dir.join("incoming-snapshot")
+    }
+
     /// Where a snapshot is built.
     pub fn snapshot_path(&self, name: &str) -> PathBuf {
         self.data_dir.join(format!("{SNAPSHOT}{name}"))

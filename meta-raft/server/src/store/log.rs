@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use super::identity::{FORMAT, Identity, sync_directory};
 use super::log_sizes::LogSizes;
 use super::seal::Seal;
 use super::writer::{self, Job, put_entry};
-use super::{OpenError, io_error};
+use super::{OpenError, io_error, tuning};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote, batch_bytes};
 use crate::raft::wire::{entry_from_wire, log_id_from_wire, vote_from_wire, vote_to_wire};
 
@@ -35,6 +36,11 @@ const IDENTITY: &[u8] = b"identity";
 /// Entries are `e` and the index, big endian.
 const ENTRY: u8 = b'e';
 const ENTRIES_END: &[u8] = b"f";
+
+/// This exceeds the vote and the identity, which would keep their blob files forever.
+const BLOB_BYTES_MIN: u64 = 512;
+/// Less purged data than this is left to RocksDB's own compactions.
+const RECLAIM_BYTES_MIN: u64 = 16 << 20;
 
 pub(super) fn entry_key(index: u64) -> [u8; 9] {
     let mut key = [ENTRY; 9];
@@ -147,6 +153,8 @@ pub(super) struct Shared {
     pub db: DB,
     pub tail: Mutex<Tail>,
     pub seal: Seal,
+    /// A purge has been written since the last [`LogStore::reclaim`].
+    pub has_purged: AtomicBool,
 }
 
 struct Inner {
@@ -175,7 +183,7 @@ pub struct LogStore {
 }
 
 fn options(create: bool) -> Options {
-    let mut options = Options::default();
+    let mut options = tuning::options();
     options.create_if_missing(create);
     // A record that was being written when the power went may be cut; anything else is damage and must not be skipped.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
@@ -184,8 +192,12 @@ fn options(create: bool) -> Options {
     options.set_max_write_buffer_number(2);
     options.set_max_total_wal_size(128 << 20);
     options.set_compression_type(DBCompressionType::Lz4);
-    options.set_max_background_jobs(2);
-    options.set_keep_log_file_num(2);
+    // Every table has the commit index, so all tables overlap and a compaction rewrites all of
+    // them. Entries in blob files are written once. Those files need no garbage collection, because
+    // entries are purged in the order of their arrival. Earlier releases read them, too.
+    options.set_enable_blob_files(true);
+    options.set_min_blob_size(BLOB_BYTES_MIN);
+    options.set_blob_compression_type(DBCompressionType::Lz4);
     options.set_max_open_files(64);
     options
 }
@@ -294,6 +306,7 @@ impl LogStore {
             db,
             tail: Mutex::new(tail),
             seal: seal.clone(),
+            has_purged: AtomicBool::new(true),
         });
         let (jobs, receiver) = std::sync::mpsc::channel();
         let written = shared.clone();
@@ -435,7 +448,25 @@ impl LogStore {
             tail.last = tail.last.max(Some(upto));
             tail.persisted = tail.persisted.max(Some(upto.index));
         }
-        self.done(|done| Job::Purge { upto, done }).await
+        self.done(|done| Job::Purge { upto, done }).await?;
+        self.inner.shared.has_purged.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Frees the disk space of purged entries, also if nothing more is appended. Blocks.
+    pub(crate) fn reclaim(&self) -> std::io::Result<()> {
+        let Shared { db, has_purged, .. } = &*self.inner.shared;
+        if !has_purged.swap(false, Ordering::AcqRel) {
+            return Ok(());
+        }
+        let mut stored = 0;
+        for name in ["rocksdb.live-sst-files-size", "rocksdb.live-blob-file-size"] {
+            stored += db.property_int_value(name).map_err(io_error)?.unwrap_or(0);
+        }
+        if stored > self.bytes() + RECLAIM_BYTES_MIN {
+            db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        }
+        Ok(())
     }
 
     /// Consecutive entries with `from <= index < to`, as many as fit into `bytes_max` and at least one if `from` exists.
@@ -618,4 +649,51 @@ fn read_disk(shared: &Shared, from: u64, to: u64, bytes_max: usize) -> std::io::
         entries.push(entry);
     }
     Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::path::PathBuf;
+
+    use super::*;
+
+    fn blob_files(path: &Path) -> BTreeSet<PathBuf> {
+        let files = std::fs::read_dir(path)
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        files
+            .filter(|it| it.extension().is_some_and(|it| it == "blob"))
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn large_entries_are_written_once_and_freed_after_a_purge() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let log = LogStore::open(dir.path(), NodeId(1), 1 << 20, false).unwrap();
+        let mut value = vec![0; 6 << 20];
+        aws_lc_rs::rand::fill(&mut value).unwrap();
+        let db = &log.inner.shared.db;
+        for index in 0..3 {
+            db.put(entry_key(index), &value).unwrap();
+            db.put(COMMITTED, b"").unwrap();
+            db.flush().unwrap();
+        }
+        let mut written = blob_files(&path);
+        assert_eq!(written.len(), 3);
+        let upto = LogId {
+            leader_id: 1.into(),
+            index: 0,
+        };
+        log.purge(upto).await.unwrap();
+        log.reclaim().unwrap();
+        drop(log);
+
+        // Earlier releases open the log without the options for blob files.
+        let db = DB::open(&Options::default(), &path).unwrap();
+        assert!(db.get(entry_key(1)).unwrap() == Some(value));
+        written.pop_first();
+        assert_eq!(blob_files(&path), written);
+    }
 }

@@ -32,7 +32,7 @@ use super::objects::{self, Objects};
 use super::pins::Pins;
 use super::seal::Seal;
 use super::view::{LiveView, SnapshotView};
-use super::{OpenError, bounded, io_error};
+use super::{OpenError, bounded, io_error, tuning};
 use crate::config::CacheSizes;
 use crate::levels;
 use crate::raft::types::{LogId, StoredMembership};
@@ -292,14 +292,12 @@ pub(super) fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
 }
 
 fn db_options(create: bool) -> Options {
-    let mut options = Options::default();
+    let mut options = tuning::options();
     options.create_if_missing(create);
     options.create_missing_column_families(true);
     // A flush takes both families or neither, so that records and applied index always agree.
     options.set_atomic_flush(true);
-    options.set_max_background_jobs(2);
-    options.set_max_open_files(256);
-    options.set_keep_log_file_num(2);
+    options.set_max_open_files(tuning::open_tables());
     options
 }
 
@@ -671,7 +669,6 @@ impl State {
 
     /// A checkpoint of the state in a new directory below the data directory, and what it contains. Blocks.
     pub fn checkpoint(&self) -> Result<(PathBuf, Option<LogId>, StoredMembership), OpenError> {
-        self.flush().map_err(OpenError::io("flush the state"))?;
         let generation = self.generation();
         let number = self.inner.checkpoints.fetch_add(1, Ordering::Relaxed);
         let path = self.inner.directory.snapshot_path(&number.to_string());
@@ -681,7 +678,7 @@ impl State {
         Checkpoint::new(&generation.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&path))
             .map_err(OpenError::state)?;
-        // Groups may have been applied since the flush and be in it or not: only the checkpoint itself knows.
+        // Taking it flushed the state. Only the checkpoint itself knows up to which entry.
         let mut options = Options::default();
         // Only two records are read. By default every table is opened, and a large state has more than a process may have open.
         options.set_max_open_files(16);
@@ -689,7 +686,14 @@ impl State {
             .map_err(OpenError::state)?;
         let checkpoint = Generation::new(db, 0)?;
         let (applied, membership) = load_applied(&checkpoint)?;
+        let flushed = applied.map_or(0, |applied| applied.index + 1);
+        self.inner.flushed.fetch_max(flushed, Ordering::AcqRel);
         Ok((path, applied, membership))
+    }
+
+    /// The directory of a snapshot that has not arrived completely.
+    pub(crate) fn incoming_path(&self) -> PathBuf {
+        self.inner.directory.incoming_path()
     }
 
     /// The directory in which a received snapshot is built up; it becomes the state by [`State::install`].
@@ -815,6 +819,7 @@ fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
         made.put(kind, object);
     }
     halves::empty_unused(generation, &volumes)?;
+    super::segment_index::discard_if_stale(generation)?;
     Ok(Memory {
         objects: made,
         dirty,

@@ -60,7 +60,6 @@ struct Batch {
     /// Who waits for the sync.
     completions: Vec<Completion>,
     committed: Option<LogId>,
-    purged: Option<LogId>,
     stop: Option<Done>,
 }
 
@@ -136,7 +135,6 @@ impl Batch {
                 self.batch.put(PURGED, log_id_to_wire(upto).encode_to_vec());
                 self.batch
                     .delete_range(entry_key(0), entry_key(upto.index + 1));
-                self.purged = Some(upto);
                 self.completions.push(Completion::Done(done));
             }
             Job::Committed(committed) => self.committed = committed,
@@ -200,15 +198,6 @@ impl Batch {
                     done.send(again()).ok();
                 }
             }
-        }
-        // Whole files go at once instead of waiting for a compaction.
-        if let Some(upto) = self.purged.take()
-            && result.is_ok()
-            && let Err(error) = shared
-                .db
-                .delete_file_in_range(entry_key(0), entry_key(upto.index))
-        {
-            tracing::warn!(%error, "files of the purged log remain until the next compaction");
         }
         match self.stop.take() {
             Some(done) => {
