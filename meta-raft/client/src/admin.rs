@@ -21,8 +21,8 @@ const INSPECT_WAIT: Duration = Duration::from_secs(30);
 /// Millions of files take minutes.
 const LOAD_WAIT: Duration = Duration::from_secs(24 * 3600);
 
-/// A node that is added and takes nothing for this long needs somebody to look at it. A snapshot, which counts when it is
-/// installed, may take ten minutes.
+/// A node that is added and takes nothing for this long needs somebody to look at it. A leader of an earlier release
+/// reports no progress of a snapshot, which may take ten minutes there.
 const JOIN_STALLED: Duration = Duration::from_secs(900);
 
 /// What a single attempt at `peer` failed of.
@@ -202,6 +202,7 @@ impl Cluster {
         mut told: impl FnMut(u64),
     ) -> Result<(), ClusterError> {
         let mut least = (u64::MAX, Instant::now());
+        let mut snapshot_bytes = 0;
         loop {
             let body = v1::AddNodeRequest {
                 node: node.0,
@@ -209,12 +210,14 @@ impl Cluster {
                 moved,
             };
             let added = call!(self, add_node, mutates = false, body);
-            let behind = added.map_err(|error| absent(address, error))?.behind;
+            let added = added.map_err(|error| absent(address, error))?;
+            let behind = added.behind;
             if behind == 0 {
                 return Ok(());
             }
             told(behind);
-            if behind < least.0 {
+            if behind < least.0 || added.snapshot_bytes != snapshot_bytes {
+                snapshot_bytes = added.snapshot_bytes;
                 least = (behind, Instant::now());
             } else if least.1.elapsed() > JOIN_STALLED {
                 return Err(ClusterError::Invalid(format!(

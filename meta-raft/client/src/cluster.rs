@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
+use crate::backoff;
 use crate::error::ClusterError;
 use crate::token::Token;
 use crate::url::MetaUrl;
@@ -77,6 +79,8 @@ struct Inner {
     leader: Mutex<Option<String>>,
     /// Connections of admin calls; they connect when first used and reconnect by themselves.
     channels: Mutex<HashMap<String, Channel>>,
+    /// See [`Cluster::wait_for_slow_nodes`].
+    waits_for_slow_nodes: AtomicBool,
     /// `None`: gRPC.
     wire: Option<Arc<dyn Wire>>,
 }
@@ -122,6 +126,7 @@ impl Cluster {
                 }),
                 leader: Mutex::new(None),
                 channels: Mutex::new(HashMap::new()),
+                waits_for_slow_nodes: AtomicBool::new(false),
                 wire,
             }),
         }
@@ -197,6 +202,14 @@ impl Cluster {
         let mut peers = self.inner.peers.lock();
         let new = |peer: &&String| !peer.is_empty() && !peers.given.contains(peer);
         peers.learned = nodes.iter().filter(new).cloned().collect();
+    }
+
+    /// From now on, a node that times out counts as overloaded instead of absent, so calls wait for
+    /// the whole deadline. That suits a mount, whereas a command should report the problem soon.
+    pub(crate) fn wait_for_slow_nodes(&self) {
+        self.inner
+            .waits_for_slow_nodes
+            .store(true, Ordering::Relaxed);
     }
 
     /// Remembers who leads, as a redirect or a welcome says; an empty hint forgets.
@@ -378,6 +391,7 @@ impl Cluster {
                 let mut peer = peer;
                 // A redirect is followed at once; a second one from there is stale, so the round goes on.
                 for _ in 0..2 {
+                    let sent = Instant::now();
                     match self.call_peer_within(&peer, within, &call).await {
                         Ok(reply) => return Ok(reply),
                         Err(Answer::Refused(error)) => {
@@ -391,7 +405,11 @@ impl Cluster {
                                 detail,
                             });
                         }
-                        Err(Answer::Broken(detail)) | Err(Answer::Unreachable(detail)) => {
+                        Err(Answer::Broken(detail)) => {
+                            search.unanswered(&peer, &detail, sent);
+                            break;
+                        }
+                        Err(Answer::Unreachable(detail)) => {
                             search.note(&peer, &detail, false);
                             break;
                         }
@@ -513,6 +531,8 @@ pub(crate) struct Search<'a> {
     cluster: &'a Cluster,
     begun: Instant,
     answered: bool,
+    /// A node may be overloaded, and the client waits for such nodes.
+    is_slow: bool,
     detail: String,
     /// What peers said that others may not say.
     refusals: BTreeMap<String, ClusterError>,
@@ -524,6 +544,7 @@ impl<'a> Search<'a> {
             cluster,
             begun: Instant::now(),
             answered: false,
+            is_slow: false,
             detail: "not tried".to_owned(),
             refusals: BTreeMap::new(),
         }
@@ -552,14 +573,33 @@ impl<'a> Search<'a> {
         &self.detail
     }
 
-    /// The pause before the next attempt: 10 ms at first, since a leader whose process died has a successor after 25 ms; 50 ms while
-    /// the timers may elect one; later 1/40 of the time searched so far (at most 1 s), so that a long outage doesn't end in a storm.
-    /// Jittered by half.
+    /// Remembers an attempt that began at `sent` and got no response.
+    pub(crate) fn unanswered(&mut self, peer: &str, detail: &str, sent: Instant) {
+        let inner = &self.cluster.inner;
+        self.is_slow |= inner.waits_for_slow_nodes.load(Ordering::Relaxed)
+            && sent.elapsed() >= inner.options.connect_timeout;
+        self.note(peer, detail, false);
+    }
+
+    /// Accounts for an attempt that is still pending at the deadline.
+    pub(crate) fn still_waiting(&mut self, peer: &str, sent: Instant) {
+        if !self.answered && sent.elapsed() >= self.cluster.options().connect_timeout {
+            self.unanswered(peer, "it did not respond in time", sent);
+        }
+    }
+
+    /// The pause before the next attempt.
     pub(crate) fn pace(&self) -> Duration {
-        let searched = self.begun.elapsed();
-        let least = (searched / 4).clamp(Duration::from_millis(10), Duration::from_millis(50));
-        let pace = (searched / 40).clamp(least, Duration::from_secs(1));
-        pace.mul_f64(rand::random_range(0.5..1.5))
+        backoff::pause(self.begun.elapsed())
+    }
+
+    /// How long to skip `peer` after it did not respond.
+    pub(crate) fn rest(&self, peer: &str) -> Duration {
+        if self.answered && self.cluster.leader().is_some_and(|leader| leader != peer) {
+            backoff::rest(self.begun.elapsed())
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// Whether waiting is in vain. A node that restarts looks for a moment like one without TLS.
@@ -578,6 +618,8 @@ impl<'a> Search<'a> {
             options.deadline
         } else if peers.all(|peer| self.is_refused_for_good(&peer)) {
             Duration::ZERO
+        } else if self.is_slow {
+            options.deadline
         } else {
             options.unreachable_after.min(options.deadline)
         };

@@ -1,14 +1,16 @@
 //! Finds the node that accepts a stream: attempts at several peers overlap, so that a stopped one costs no time.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use heliofs_proto::v1;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{Answer, Cluster, Search};
+use crate::elections::await_leader;
 use crate::error::ClusterError;
 
 /// A leader named by a redirect is asked at once, but not more often than this: it may be the one that died.
@@ -16,6 +18,9 @@ const REDIRECT_REST: Duration = Duration::from_millis(50);
 
 /// Runs `attempt` at one peer after another, at the search's pace without waiting for the slow ones (at most one attempt
 /// per peer at a time), and returns the first success; the others are dropped. A redirect is followed at once.
+///
+/// A node that does not lead gets its next attempt when it knows of another leader, or after a few
+/// seconds. An election or a slow leader therefore causes no polling.
 ///
 /// `patient`: never gives up by itself. `avoid` is tried last. Every failure is told to `note`.
 pub(crate) async fn race<T, F, Fut>(
@@ -32,12 +37,25 @@ where
     let mut search = Search::new(cluster);
     let mut queue: VecDeque<String> = cluster.order(avoid).into();
     let mut first_round = true;
-    let mut under_way: HashSet<String> = HashSet::new();
+    let mut under_way: BTreeMap<String, Instant> = BTreeMap::new();
+    // The leader that each node named last, which is empty if it knew none.
+    let mut named: HashMap<String, String> = HashMap::new();
+    let mut rests_until: HashMap<String, Instant> = HashMap::new();
     let mut redirected: HashMap<String, Instant> = HashMap::new();
     let mut attempts = FuturesUnordered::new();
-    let launch = |peer: String| {
+    let launch = |peer: String, named: Option<String>| {
         let outcome = attempt(peer.clone());
-        async move { (peer, outcome.await) }
+        async move {
+            if let Some(other_than) = named {
+                let ask = v1::AwaitLeaderRequest {
+                    after_term: 0,
+                    other_than,
+                };
+                // However the wait ends, the attempt shows what to do next.
+                await_leader(cluster, &peer, ask).await;
+            }
+            (peer, outcome.await)
+        }
     };
     let mut next_launch = Instant::now();
     loop {
@@ -47,10 +65,15 @@ where
                 queue = cluster.order(avoid).into();
             }
             // Peers that still think are passed over; the round then goes on with the next.
-            let idle = queue.iter().position(|peer| !under_way.contains(peer));
+            let now = Instant::now();
+            let idle = queue.iter().position(|peer| {
+                !under_way.contains_key(peer)
+                    && rests_until.get(peer).is_none_or(|until| *until <= now)
+            });
             if let Some(peer) = idle.and_then(|index| queue.remove(index)) {
-                under_way.insert(peer.clone());
-                attempts.push(launch(peer));
+                under_way.insert(peer.clone(), now);
+                let leader = named.remove(&peer);
+                attempts.push(launch(peer, leader));
             } else {
                 queue.clear();
             }
@@ -60,7 +83,7 @@ where
         tokio::select! {
             biased;
             Some((peer, outcome)) = attempts.next(), if !attempts.is_empty() => {
-                under_way.remove(&peer);
+                let sent = under_way.remove(&peer).expect("every attempt is recorded");
                 match outcome {
                     Ok(done) => return Ok(done),
                     Err(Answer::Refused(error)) => {
@@ -73,19 +96,23 @@ where
                     Err(Answer::Elsewhere(hint, detail)) => {
                         search.note(&peer, &detail, true);
                         note(search.detail());
+                        named.insert(peer, hint.clone().unwrap_or_default());
                         if let Some(leader) = hint {
                             cluster.learn_leader(Some(leader.clone()));
                             let rested = redirected
                                 .get(&leader)
                                 .is_none_or(|last| last.elapsed() >= REDIRECT_REST);
-                            if rested && under_way.insert(leader.clone()) {
+                            if rested && !under_way.contains_key(&leader) {
+                                named.remove(&leader);
+                                under_way.insert(leader.clone(), Instant::now());
                                 redirected.insert(leader.clone(), Instant::now());
-                                attempts.push(launch(leader));
+                                attempts.push(launch(leader, None));
                             }
                         }
                     }
                     Err(Answer::Unreachable(detail)) | Err(Answer::Broken(detail)) => {
-                        search.note(&peer, &detail, false);
+                        search.unanswered(&peer, &detail, sent);
+                        rests_until.insert(peer.clone(), Instant::now() + search.rest(&peer));
                         note(search.detail());
                         // Each peer gets its first chance without a pause between.
                         if first_round && !queue.is_empty() {
@@ -95,7 +122,12 @@ where
                 }
             }
             () = sleep_until(next_launch) => {}
-            () = sleep_until(deadline), if !patient => return Err(search.failure()),
+            () = sleep_until(deadline), if !patient => {
+                for (peer, sent) in &under_way {
+                    search.still_waiting(peer, *sent);
+                }
+                search.check()?;
+            }
         }
     }
 }

@@ -10,10 +10,12 @@
 //! - [`error`]: what went wrong, by what the caller should do about it
 
 pub mod admin;
+mod backoff;
 mod backups;
 pub mod changelog;
 pub mod cluster;
 mod dial;
+mod elections;
 pub mod error;
 mod failover;
 pub mod health;

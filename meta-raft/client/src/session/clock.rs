@@ -8,6 +8,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::driver::{Shared, wake};
+use super::state::State;
 
 /// How often it looks. One timer for all operations instead of one per operation; deadlines are this much late at most.
 const TICK: Duration = Duration::from_millis(50);
@@ -26,14 +27,18 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
+/// Whether the leader has been silent for one and a half leases, by when it may have a successor.
+pub(super) fn is_silent(state: &State, now: BootInstant) -> bool {
+    let lease = Duration::from_millis(state.welcome.lease_ms.max(1));
+    state.silent(lease * 3 / 2, now)
+}
+
 fn look(shared: &Shared) {
     let now = BootInstant::now();
     shared.check_lease(now);
     let mut state = shared.state.lock();
     let lease = Duration::from_millis(state.welcome.lease_ms.max(1));
-    // Half a lease more than the lease: by then other mounts may rely on this one's caches being dropped, and a leader that
-    // is merely busy has had time for one more round.
-    let silent = state.silent(lease * 3 / 2, now);
+    let silent = is_silent(&state, now);
     let completions = state.expire(shared.options.op_deadline, Instant::now());
     state.tend_read_leases(Instant::now());
     state.ping_if_due(lease / 3, now);

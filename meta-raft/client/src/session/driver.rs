@@ -21,8 +21,10 @@ use super::opens::Ticket;
 use super::outgoing::Outgoing;
 use super::state::{AnswerReceiver, Demands, State, Wish};
 use super::{Event, Recalled, SessionOptions};
+use crate::backoff;
 use crate::cluster::{Answer, Cluster, REFUSED_KEY, root_cause};
 use crate::dial::race;
+use crate::elections::maybe_deposed;
 use crate::error::{AttachError, ClientError, ClusterError};
 use crate::regions::{Region, RegionSet, Reign, Standing, successor};
 use crate::wire::Received;
@@ -647,9 +649,7 @@ impl Driver {
                 () = shared.reconnect.notified() => {
                     return Stop::Broken("the volume's settings have changed".to_owned());
                 }
-                () = shared.leader_silent.notified() => {
-                    return Stop::Broken("the leader stopped responding".to_owned());
-                }
+                stop = self.leader_lost(&attached.peer, &attached.welcome) => return stop,
                 () = self.stop.cancelled() => return Stop::Left,
                 () = shared.ended.cancelled() => return Stop::Left,
             };
@@ -664,6 +664,42 @@ impl Driver {
                 Err(status) => return self.broken(&status),
             }
         }
+    }
+
+    /// Ends when a silent leader is no longer worth waiting for. Any frame cancels the wait.
+    ///
+    /// Silence alone is no reason to leave, because an overloaded leader would get all pending
+    /// requests again. The lease expires regardless, and HTTP/2 pings detect a dead connection.
+    async fn leader_lost(&self, peer: &str, welcome: &v1::Welcome) -> Stop {
+        let shared = &self.shared;
+        loop {
+            shared.leader_silent.notified().await;
+            // The notification may be older than the last frame.
+            if super::clock::is_silent(&shared.state.lock(), BootInstant::now()) {
+                break;
+            }
+        }
+        let at = shared.home.lock().0;
+        let region = shared.region();
+        let limit = backoff::silence_max(Duration::from_millis(welcome.session_timeout_ms));
+        // Boxed, because the enclosing future is built for every frame.
+        let promoted = Box::pin(successor(
+            &shared.regions,
+            at,
+            || shared.reign(),
+            LOOK_AGAIN,
+        ));
+        tokio::select! {
+            biased;
+            () = maybe_deposed(&region.cluster, peer, welcome.term) => {}
+            later = promoted => {
+                if let Err(stop) = shared.go_to(later) {
+                    return stop;
+                }
+            }
+            () = tokio::time::sleep(limit) => {}
+        }
+        Stop::Broken("the leader stopped responding".to_owned())
     }
 
     fn broken(&self, status: &Status) -> Stop {
@@ -741,7 +777,16 @@ async fn attach_first(shared: &Arc<Shared>) -> Result<Attached, AttachError> {
 
 /// One attempt at one peer: connects, says hello, and waits for the welcome.
 async fn attach(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
-    let timeout = shared.region().cluster.options().attempt_timeout;
+    let cluster = shared.region().cluster.clone();
+    if !shared.options.short_lived {
+        cluster.wait_for_slow_nodes();
+    }
+    // A repeated hello would lose its place in a busy leader's queue, and could leave an unused
+    // session behind. HTTP/2 pings end the attempt if the node is dead, but a wire has none.
+    let mut timeout = cluster.options().attempt_timeout;
+    if cluster.wire().is_none() {
+        timeout = timeout.max(cluster.options().deadline);
+    }
     match tokio::time::timeout(timeout, greet(shared, peer)).await {
         Ok(outcome) => outcome,
         Err(_) => Err(Answer::Broken("it did not respond in time".to_owned())),

@@ -1,6 +1,7 @@
 //! A session against a scripted server that loses answers, redirects, falls silent.
 
 mod opens_and_locks;
+mod overload;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
