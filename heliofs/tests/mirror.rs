@@ -11,6 +11,7 @@ mod follow;
 mod forced;
 mod keys;
 mod link;
+mod mutual;
 mod overwriting;
 mod promote;
 mod regions;
