@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
-use meta_client::{Cluster, ClusterOptions};
+use meta_client::Cluster;
 use meta_core::keys::Tag;
 use meta_core::limits::core_level_known;
 use meta_core::records::{Record, SettingsRecord};
@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::follow::{Failed, Follower};
 use crate::target::Answered;
-use crate::wanted::id_conflict;
+use crate::wanted::{id_conflict, origin};
 
 /// Bytes of one part: an entry of the log that takes some milliseconds to be applied.
 const PART_BYTES: usize = 256 << 10;
@@ -110,7 +110,7 @@ impl Follower {
         self.expect_wanted()?;
         let upstream = self.upstream.clone();
         let ids = upstream.sources.lock_ids().await;
-        self.expect_free_id(volume)?;
+        self.expect_room_for(&record)?;
         let first_storage = record.storage.clone().filter(|_| self.found().is_none());
         let begun = Op::MirrorLoadBegin(self.begin(record, position, source_cluster));
         let load = match self.target.propose(local(begun)).await? {
@@ -186,15 +186,26 @@ impl Follower {
         Err(Failed::retry("the copy was interrupted"))
     }
 
-    /// A load replaces the mirror that has the same id, and two meta stores may use the same ids.
-    fn expect_free_id(&self, volume: VolumeId) -> Result<(), Failed> {
-        let holder = self.target.volumes().into_iter().find(|it| {
-            let is_other =
-                |mirror: &v1::MirrorOf| mirror.drill || mirror.volume != self.names.source;
-            it.id == volume.0
-                && it.name != self.names.local
-                && it.mirror.as_ref().is_some_and(is_other)
-        });
+    /// Fails if another volume here has the id of `theirs` or this mirror's name. A load would
+    /// replace a mirror with the same id, which is right only if the flags have renamed that one.
+    pub(crate) fn expect_room_for(&self, theirs: &v1::Volume) -> Result<(), Failed> {
+        if let Some(local) = self.found().filter(|it| it.id != theirs.id) {
+            return Err(Failed::Refused(format!(
+                "source: the volume `{}` of {} has id {} instead of {}: it is not the volume that \
+                 was mirrored; mirror it under another name, or replace this mirror with `heliofs \
+                 destroy` and then `heliofs mirror reload`",
+                self.names.source, self.names.url, theirs.id, local.id
+            )));
+        }
+        let is_renamed = |it: &v1::Volume| {
+            let mirror = it.mirror.as_ref();
+            mirror.is_some_and(|it| !it.drill && it.volume == self.names.source)
+                && origin(it) == origin(theirs)
+                && self.upstream.sources.current(&it.name).is_none()
+        };
+        let mut volumes = self.target.volumes().into_iter();
+        let holder =
+            volumes.find(|it| it.id == theirs.id && it.name != self.names.local && !is_renamed(it));
         match holder {
             Some(it) => Err(Failed::Refused(id_conflict(
                 &self.names.source,
@@ -212,11 +223,7 @@ impl Follower {
         if members.len() < 2 {
             return Ok(());
         }
-        let options = ClusterOptions {
-            // This node reaches all others in one way.
-            dial: self.source.options().dial.clone(),
-            ..ClusterOptions::default()
-        };
+        let options = self.upstream.sources.own_options().clone();
         let own = Cluster::new(members, self.own.clone(), options);
         for (peer, status) in own.status_all_within(MEMBERS_WITHIN).await {
             if status.is_ok_and(|status| !status.seals) {

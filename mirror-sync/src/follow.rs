@@ -296,6 +296,10 @@ impl Follower {
                 checked => checked?,
             }
         }
+        if following.is_none() {
+            // A slot would make the source retain its log for a mirror that cannot be loaded.
+            self.expect_room_for(&self.source.get_volume(&self.names.source).await?)?;
+        }
         let mut slot = self.slot(cluster_id, false).await?;
         let lost = !slot.invalid.is_empty();
         // By another leader, or by this one before the source went away.
@@ -333,61 +337,55 @@ impl Follower {
         mirror: &v1::MirrorOf,
     ) -> Result<(), Failed> {
         let theirs = self.source.get_volume(&self.names.source).await?;
-        let why = if theirs.id != local.id {
-            format!("has id {} instead of {}", theirs.id, local.id)
-        } else {
-            let (ours, _) = self.head(VolumeId(local.id))?;
-            let begun = theirs.epochs.iter().copied().map(Position::from);
-            let mut later = begun.filter(|begun| begun.epoch > ours.epoch && begun.seq <= ours.seq);
-            // A source in an earlier epoch may only be behind.
-            let epochs = self.target.epochs(VolumeId(local.id));
-            let forked = epochs
-                .filter(|_| epoch_of(&theirs) >= ours.epoch.0)
-                .and_then(|epochs| history::parting(&epochs, &theirs.epochs))
-                .filter(|parting| parting.seq <= ours.seq);
-            let reported = theirs.epochs.last().filter(|_| self.is_forked());
-            if let Some(other) = later
-                .next()
-                .or(forked)
-                .or(reported.copied().map(Position::from))
-            {
-                // Before anything is asked of it: with a slot that is lost later this one would be loaded anew.
-                return Err(Failed::Refused(format!(
-                    "source: the volume `{}` of {} has continued from {other} without this \
-                     cluster's changes up to {ours}; `heliofs mirror rejoin` exports those \
-                     changes and follows it, and `heliofs mirror reload` drops them",
-                    self.names.source, self.names.url
-                )));
-            }
-            let epoch = theirs.position.map_or(0, |position| position.epoch);
-            if mirror.source_cluster == 0 && self.resolved.source.is_none() {
-                // Of an earlier release.
-                return Ok(());
-            }
-            let cluster = self.source.status().await?.cluster_id;
-            if cluster == mirror.source_cluster {
-                return Ok(());
-            }
-            let recorded = self
-                .resolved
-                .source
-                .as_ref()
-                .filter(|it| it.by_operator)
-                .and_then(|it| it.address.as_ref());
-            let is_recorded = recorded.is_some_and(|it| it.cluster_id == cluster);
-            let was_promoted = epoch > mirror.source_epoch || epoch > ours.epoch.0;
-            if epoch >= ours.epoch.0 && (was_promoted || is_recorded) {
-                return self.switch(local, theirs, cluster).await;
-            }
-            format!(
-                "belongs to cluster {cluster:08x} instead of {:08x}, and was not promoted there",
-                mirror.source_cluster
-            )
-        };
+        self.expect_room_for(&theirs)?;
+        let (ours, _) = self.head(VolumeId(local.id))?;
+        let begun = theirs.epochs.iter().copied().map(Position::from);
+        let mut later = begun.filter(|begun| begun.epoch > ours.epoch && begun.seq <= ours.seq);
+        // A source in an earlier epoch may only be behind.
+        let epochs = self.target.epochs(VolumeId(local.id));
+        let forked = epochs
+            .filter(|_| epoch_of(&theirs) >= ours.epoch.0)
+            .and_then(|epochs| history::parting(&epochs, &theirs.epochs))
+            .filter(|parting| parting.seq <= ours.seq);
+        let reported = theirs.epochs.last().filter(|_| self.is_forked());
+        if let Some(other) = later
+            .next()
+            .or(forked)
+            .or(reported.copied().map(Position::from))
+        {
+            // Before anything is asked of it: with a slot that is lost later this one would be loaded anew.
+            return Err(Failed::Refused(format!(
+                "source: the volume `{}` of {} has continued from {other} without this \
+                 cluster's changes up to {ours}; `heliofs mirror rejoin` exports those \
+                 changes and follows it, and `heliofs mirror reload` drops them",
+                self.names.source, self.names.url
+            )));
+        }
+        let epoch = theirs.position.map_or(0, |position| position.epoch);
+        if mirror.source_cluster == 0 && self.resolved.source.is_none() {
+            // Of an earlier release.
+            return Ok(());
+        }
+        let cluster = self.source.status().await?.cluster_id;
+        if cluster == mirror.source_cluster {
+            return Ok(());
+        }
+        let recorded = self
+            .resolved
+            .source
+            .as_ref()
+            .filter(|it| it.by_operator)
+            .and_then(|it| it.address.as_ref());
+        let is_recorded = recorded.is_some_and(|it| it.cluster_id == cluster);
+        let was_promoted = epoch > mirror.source_epoch || epoch > ours.epoch.0;
+        if epoch >= ours.epoch.0 && (was_promoted || is_recorded) {
+            return self.switch(local, theirs, cluster).await;
+        }
         Err(Failed::Refused(format!(
-            "source: the volume `{}` of {} {why}: it is not the volume that was mirrored; if it \
-             is the right one, load it with `heliofs mirror reload`",
-            self.names.source, self.names.url
+            "source: the volume `{}` of {} belongs to cluster {cluster:08x} instead of {:08x}, and \
+             was not promoted there: it is not the volume that was mirrored; if it is the right \
+             one, load it with `heliofs mirror reload`",
+            self.names.source, self.names.url, mirror.source_cluster
         )))
     }
 
@@ -622,7 +620,11 @@ impl Follower {
             return Err(Failed::retry("the volume is being reloaded"));
         }
         let regions = self.target.regions(volume);
-        if regions.source != self.resolved.source || regions.token != self.resolved.token {
+        let current = self.upstream.sources.current(&self.names.local);
+        if regions.source != self.resolved.source
+            || regions.token != self.resolved.token
+            || current.is_some_and(|it| it.url != self.names.url)
+        {
             return Err(Failed::retry("switching to the new source"));
         }
         if let Some(position) = self.target.diverged(volume) {

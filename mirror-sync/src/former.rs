@@ -80,6 +80,7 @@ async fn notify(
         // The switch is not complete. Or only the flags changed, and they may name a restored copy.
         (Some(_), _) => return Ok(()),
     };
+    let sources = sources.for_former(&former.url).await;
     let mut link = sources.connect(&former.url, &volume.name, &regions.token)?;
     let notice = v1::LeaveRequest {
         volume: link.volume.clone(),

@@ -214,6 +214,7 @@ async fn sync_former_bucket(
     volume: &v1::Volume,
 ) -> Result<(), Failed> {
     let regions = target.regions(VolumeId(volume.id));
+    let sources = sources.for_former(&regions.promoted_from).await;
     let former = match regions.promoted_from.as_str() {
         // It was promoted by an earlier release.
         "" => sources.configured(&volume.name),

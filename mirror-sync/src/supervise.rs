@@ -1,10 +1,11 @@
 //! While this node leads, a follower for each volume that is to be mirrored.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use heliofs_proto::ids::VolumeId;
 use meta_client::{Cluster, ClusterOptions, Token};
 use tokio::sync::watch;
@@ -12,16 +13,20 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::follow::{Follower, Names};
-use crate::sources::{FindToken, Sources};
+use crate::sources::{Configured, FindToken, Sources};
 use crate::target::Target;
 use crate::upstream::Upstream;
-use crate::wanted::{self, Wanted};
+use crate::wanted::listing::{self, Listing};
+use crate::wanted::{Facts, Flagged, Wanted};
 use crate::{former, settings};
 
 /// How often the local records are checked for a volume that needs a follower.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// What is mirrored.
+/// How often a source is asked for new volumes.
+const LIST_EVERY: Duration = Duration::from_secs(5);
+
+/// What is mirrored from one source.
 #[derive(Clone, Debug, Default)]
 pub struct MirrorConfig {
     /// META-URL of the source, without a volume: what the mirror's records say.
@@ -39,22 +44,32 @@ pub struct Supervisor {
     sources: Sources,
     own: Token,
     target: Arc<dyn Target>,
-    config: MirrorConfig,
 }
 
 impl Supervisor {
     /// Of `source` into `target`, the nodes of which know each other by the token `own`.
     pub fn new(source: Cluster, own: Token, target: Arc<dyn Target>, config: MirrorConfig) -> Self {
-        let (configured, options) = (
-            (config.url.clone(), source.clone()),
-            source.options().clone(),
-        );
+        let (sources, options) = (vec![(source.clone(), config)], source.options().clone());
         let find_token = Box::new(move || Ok(source.token()));
+        Self::with_sources(sources, options, find_token, own, target)
+    }
+
+    /// For any number of `sources`, each reached with its own token and options. `options` is how
+    /// the nodes of `target` reach each other. Together with `find_token`, it also applies to a
+    /// volume that rejoins a cluster which is unrelated to the `sources`.
+    pub fn with_sources(
+        sources: Vec<(Cluster, MirrorConfig)>,
+        options: ClusterOptions,
+        find_token: FindToken,
+        own: Token,
+        target: Arc<dyn Target>,
+    ) -> Self {
+        let sources = sources.into_iter();
+        let configured = sources.map(|(cluster, config)| Configured { cluster, config });
         Self {
-            sources: Sources::new(Some(configured), options, find_token),
+            sources: Sources::new(configured.collect(), options, find_token),
             own,
             target,
-            config,
         }
     }
 
@@ -66,12 +81,7 @@ impl Supervisor {
         own: Token,
         target: Arc<dyn Target>,
     ) -> Self {
-        Self {
-            sources: Sources::new(None, options, find_token),
-            own,
-            target,
-            config: MirrorConfig::default(),
-        }
+        Self::with_sources(Vec::new(), options, find_token, own, target)
     }
 
     /// The clusters that the followers use.
@@ -101,55 +111,77 @@ impl Supervisor {
     /// The leader's work. It ends when this future is dropped.
     async fn rule(&self) {
         let target = self.target.as_ref();
-        let (listed, wanted) = watch::channel(self.config.volumes.clone());
-        let list = async {
-            match self.sources.configured("") {
-                Some(source) if self.config.volumes.is_empty() => {
-                    wanted::watch(&source.cluster, target, &listed).await
-                }
-                _ => std::future::pending().await,
-            }
-        };
+        let (listed, listings) = watch::channel(vec![Listing::Pending; self.sources.all().len()]);
         tokio::select! {
-            never = list => match never {},
+            never = self.list_sources(&listed) => match never {},
             never = former::notify_all(target, &self.sources) => match never {},
             never = settings::watch_former_buckets(target, &self.sources) => match never {},
-            () = self.run_followers(wanted) => {}
+            () = self.run_followers(listings) => {}
         }
     }
 
-    /// The local names that need a follower, each with its name in the cluster of `--mirror-of`.
-    fn needed(&self, wanted: Wanted) -> BTreeMap<String, Option<String>> {
-        let wanted = wanted
-            .into_iter()
-            .map(|(source, local)| (local, Some(source)));
-        let mut needed: BTreeMap<_, _> = wanted.collect();
-        for volume in self.target.mirrors() {
-            if volume
-                .mirror
-                .is_some_and(|it| it.was_handed_over() && !it.reload)
-            {
-                // It waits for `mirror rejoin`.
-                needed.remove(&volume.name);
-            } else if self.target.regions(VolumeId(volume.id)).source.is_some() {
-                let flagged = self.config.volumes.is_empty().then(|| volume.name.clone());
-                needed.entry(volume.name).or_insert(flagged);
-            }
+    /// Each source has its own loop, so that a partitioned one delays no other.
+    async fn list_sources(&self, listed: &watch::Sender<Vec<Listing>>) -> Infallible {
+        let loops = (0..self.sources.all().len()).map(|index| self.list_source(index, listed));
+        join_all(loops).await;
+        std::future::pending().await
+    }
+
+    async fn list_source(&self, index: usize, listed: &watch::Sender<Vec<Listing>>) {
+        let source = &self.sources.all()[index];
+        if !source.config.volumes.is_empty() {
+            return;
         }
-        needed.retain(|name, _| !self.target.owns(name) && !self.target.is_away(name));
-        needed
+        loop {
+            let listing = listing::list(&source.cluster, self.target.as_ref()).await;
+            listed.send_modify(|all| all[index] = listing);
+            tokio::time::sleep(LIST_EVERY).await;
+        }
+    }
+
+    fn wanted(&self, cluster: u32, listings: &[Listing]) -> Wanted {
+        let volumes = self.target.volumes().into_iter().map(|volume| {
+            let regions = self.target.regions(VolumeId(volume.id));
+            (volume, regions)
+        });
+        let configs = self.sources.all().iter().map(|it| &it.config);
+        let facts = Facts {
+            cluster,
+            members: self.target.members(),
+            volumes: volumes.collect(),
+            sources: configs.zip(listings).collect(),
+            has_several_sources: self.sources.has_several(),
+        };
+        let mut wanted = facts.decide();
+        wanted
+            .followers
+            .retain(|name, _| !self.target.is_away(name));
+        wanted
+    }
+
+    fn report(&self, before: &BTreeMap<String, String>, problems: &BTreeMap<String, String>) {
+        for name in before.keys().filter(|it| !problems.contains_key(*it)) {
+            self.target.publish_unmirrored(name, None);
+        }
+        for (name, why) in problems {
+            if !before.contains_key(name) {
+                tracing::warn!(why, "some volumes are not mirrored");
+            }
+            self.target.publish_unmirrored(name, Some(why.clone()));
+        }
     }
 
     /// Followers live as long as this future.
-    async fn run_followers(&self, mut wanted: watch::Receiver<Wanted>) {
+    async fn run_followers(&self, mut listings: watch::Receiver<Vec<Listing>>) {
         let mut followers = JoinSet::new();
-        let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
+        let mut running: BTreeMap<String, (Option<Flagged>, AbortHandle)> = BTreeMap::new();
+        let mut reported = BTreeMap::new();
         let mut ticks = tokio::time::interval(LOOK_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                Ok(()) = wanted.changed() => {}
+                Ok(()) = listings.changed() => {}
                 Some(ended) = followers.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
                         tracing::error!(%error, "a mirror's replication task failed; restarting it");
@@ -157,44 +189,47 @@ impl Supervisor {
                     continue;
                 }
             }
-            running.retain(|_, task| !task.is_finished());
+            running.retain(|_, (_, task)| !task.is_finished());
             let Some(cluster) = self.target.cluster_id() else {
                 continue;
             };
-            let needed = self.needed(wanted.borrow().clone());
+            let wanted = self.wanted(cluster, &listings.borrow());
             let mirrors = self.target.mirrors();
-            for (name, task) in &running {
+            for (name, (flagged, task)) in &running {
                 // The volume was promoted or destroyed, or left the source before it was loaded.
-                if !needed.contains_key(name) && !mirrors.iter().any(|it| it.name == *name) {
+                let is_wanted = wanted.followers.get(name) == Some(flagged);
+                if !is_wanted && !mirrors.iter().any(|it| it.name == *name) {
                     task.abort();
                     self.target.publish_unmirrored(name, None);
                 }
             }
-            for (local, source) in needed {
+            self.report(&reported, &wanted.problems);
+            reported = wanted.problems;
+            for (local, flagged) in wanted.followers {
                 running.entry(local).or_insert_with_key(|local| {
-                    followers.spawn(self.follower(cluster, local, source).run())
+                    let follower = self.follower(cluster, local, flagged.clone());
+                    (flagged, followers.spawn(follower.run()))
                 });
             }
         }
     }
 
-    fn follower(&self, cluster: u32, local: &str, source: Option<String>) -> Follower {
+    fn follower(&self, cluster: u32, local: &str, flagged: Option<Flagged>) -> Follower {
+        let (home, source) = flagged.map(|it| (it.source, it.volume)).unzip();
+        let sources = self.sources.at_home(home);
+        let config = sources.home().or(sources.all().first());
+        let config = config.map(|it| it.config.clone()).unwrap_or_default();
         let names = Names {
-            url: self.config.url.clone(),
+            url: config.url,
             source: source.clone().unwrap_or_default(),
             local: local.to_owned(),
-            slot: match self.config.slot.as_str() {
+            slot: match config.slot.as_str() {
                 "" => format!("mirror-{cluster:08x}"),
                 slot => slot.to_owned(),
             },
-            log_bytes_max: self.config.log_bytes_max,
+            log_bytes_max: config.log_bytes_max,
         };
-        let upstream = Upstream::new(
-            self.target.clone(),
-            self.sources(),
-            local.to_owned(),
-            source,
-        );
+        let upstream = Upstream::new(self.target.clone(), sources, local.to_owned(), source);
         Follower::new(upstream, self.own.clone(), names)
     }
 }

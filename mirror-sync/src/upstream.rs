@@ -84,8 +84,8 @@ impl Upstream {
         let Some(first) = self.flagged() else {
             return Ok(None);
         };
-        let store = match first.ask(first.cluster.locate(&first.volume)).await {
-            Ok(nodes) if !nodes.is_empty() => format!("helio://{}", nodes.join(",")),
+        let store = match first.meta_store().await {
+            Ok(Some(store)) => store,
             // A further meta store works without the first one.
             Err(_) if !regions.meta_store.is_empty() => regions.meta_store.clone(),
             // The next call meets the same error and reports it.
@@ -232,6 +232,17 @@ impl Upstream {
         }
     }
 
+    /// The follower waits for a silent source indefinitely, unless this finds it at new addresses.
+    async fn look_for_moved_store(&self) {
+        let regions = self.regions();
+        if regions.source.is_some() || regions.meta_store.is_empty() {
+            return;
+        }
+        if let Err(failed) = self.resolve(&regions).await {
+            tracing::debug!(volume = self.name, ?failed, "cannot locate the source");
+        }
+    }
+
     async fn poll(&self, local: &v1::Volume, source: &Link) -> Option<Stalled> {
         let volume = VolumeId(local.id);
         let asked = async {
@@ -250,6 +261,7 @@ impl Upstream {
             Ok((theirs, silent)) => self.seek_successor(local, Some(&theirs), &silent).await,
             Err(failed) => {
                 tracing::debug!(volume = self.name, ?failed, "cannot poll the source");
+                self.look_for_moved_store().await;
                 let stalled = self.seek_successor(local, None, &[]).await;
                 match failed {
                     Failed::Refused(why) => Some(Stalled {

@@ -22,7 +22,7 @@ use crate::service::executor::{runtime, service_threads};
 use crate::service::health_metrics::HealthMetrics;
 use crate::service::log::{self, Role};
 use crate::service::node::seal_key::SealKey;
-use crate::service::node::{form, hint, keep_private, regions, start};
+use crate::service::node::{form, hint, keep_private, start};
 use crate::service::serve_metrics::{self, Exposed};
 use crate::service::signals::Stop;
 use crate::service::verify_mirrors::{self, Verifier};
@@ -119,7 +119,7 @@ struct Resolved {
     /// Empty: an operator forms the cluster.
     peers: Vec<String>,
     metrics: Option<SocketAddr>,
-    mirror: Option<mirror::Source>,
+    mirror: Vec<mirror::Source>,
     verify_interval: Duration,
     lineage_interval: Duration,
     inline_rate: Option<u64>,
@@ -183,7 +183,7 @@ impl Options {
         let of_file = std::mem::take(&mut file.tls);
         config.tls = self.tls.resolve(of_file, self.access.tls_ca.clone())?;
         let metrics = self.metrics.or(file.metrics);
-        let mirror = self.mirror.or_file(std::mem::take(&mut file.mirror));
+        let mirror = self.mirror.or_file(std::mem::take(&mut file.mirror))?;
         config.raises_core_levels = !(self.keep_core_level || file.keep_core_level);
         let verify_interval = self
             .mirror_verify_interval
@@ -210,7 +210,7 @@ impl Options {
         Ok(Resolved {
             lineage_interval: lineage_interval.unwrap_or(heliofs_backup::upload::CHECK_EVERY),
             verify_interval: verify_interval.unwrap_or(verify_mirrors::INTERVAL_DEFAULT),
-            mirror: mirror.resolve(&token, Dial::new(config.tls.clone()))?,
+            mirror: mirror::resolve(mirror, &token, &Dial::new(config.tls.clone()))?,
             config,
             token,
             peers,
@@ -266,10 +266,7 @@ async fn serve(
     }
     let address = node.local_addr();
     let cancel = CancellationToken::new();
-    let sources = match mirror {
-        Some(source) => source.follow(&node),
-        None => regions::stand_by(&node, &token),
-    };
+    let sources = mirror::follow(&node, &token, mirror);
     let verifier = Verifier::start(node.context(), sources, token.clone(), verify_interval);
     let metrics = match metrics {
         Some(listen) => {
@@ -391,7 +388,7 @@ mod tests {
         );
         std::fs::write(&file, text).unwrap();
         let resolved = options(file).resolve().unwrap();
-        assert!(resolved.mirror.is_some());
+        assert_eq!(resolved.mirror.len(), 1);
         assert_eq!(resolved.inline_rate, Some(2 << 20));
         let config = resolved.config;
         assert_eq!(config.node_id.0, 3);

@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::support::cluster::HELIOFS;
+use crate::support::mirror::{catch_up, mirror_of, with_volume_id_1};
 use crate::support::odd_s3::{Habit, OddS3};
 use crate::support::token::{keep, token};
 use crate::support::{Cluster, Mount, Process, Proxy, Ran, free_ports, noise, wait_for};
@@ -44,18 +45,7 @@ fn info(at: &Cluster, volume: &str, token: &Path) -> Ran {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_volume_of_a_further_store_is_used_through_the_first_and_outlives_it() {
-    let (mut first, mut second) = (of_one_node(), Cluster::start());
-    first.format_file("near", &[]);
-    // Only a volume that is older than its store's membership can repeat an id.
-    let bucket = first.directory.join("bucket");
-    second
-        .run(&[
-            "format",
-            &second.volume_url("far"),
-            "--bucket",
-            bucket.to_str().unwrap(),
-        ])
-        .success();
+    let (mut first, mut second) = (with_volume_id_1(1, "near"), with_volume_id_1(3, "far"));
     join(&first, "second", &second).success();
     assert_eq!(first.volume("near")["id"], second.volume("far")["id"]);
     let listed = first.admin("list volume --json").success().json();
@@ -279,4 +269,32 @@ volume-proxy-groups:
     process.signal(Signal::SIGTERM);
     assert!(!process.wait(WITHIN).success());
     assert!(process.log().contains("the others keep running"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn running_mounts_and_mirrors_follow_a_store_to_its_new_address() {
+    let (first, mut second) = (of_one_node(), of_one_node());
+    join(&first, "second", &second).success();
+    first.format_file("far", &["--meta-store", "second"]);
+    let mount = Mount::with_token(&first, "far", &token(&first, "far", &["far"]), &[]);
+    store(&mount, "before").unwrap();
+    let mirror = mirror_of(&first, &first.url(), 1, &[]);
+    catch_up(&first, &mirror, "far");
+
+    let port = free_ports(1)[0];
+    second.stop_node(0);
+    second.nodes[0].port = port;
+    second.start_node(0);
+    let address = second.nodes[0].address();
+    second
+        .run(&["raft", "move", &second.url(), "1", &address])
+        .success();
+    first
+        .admin(&format!("update meta-store second --addresses {address}"))
+        .success();
+
+    store(&mount, "after").unwrap();
+    catch_up(&first, &mirror, "far");
+    mount.unmount();
 }

@@ -262,7 +262,7 @@ fn a_mirror_loads_copies_with_nodes_only_that_know_how() {
 fn a_volume_gets_a_fence_store_only_where_every_node_knows_them() {
     let s3 = S3::start();
     let fence = s3.bucket_url("fence");
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::with_dirs(3, |_, _| None, &[KEEP]);
     cluster.format_file("mixed", &[]);
     let older = cluster.follower();
     restart(&mut cluster, older, true);

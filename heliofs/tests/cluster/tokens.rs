@@ -184,7 +184,7 @@ fn a_node_that_has_not_joined_keeps_nobody_from_asking_the_others() {
 
 #[test]
 fn no_token_is_made_before_all_nodes_know_tokens() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::with_dirs(3, |_, _| None, &["--keep-core-level"]);
     cluster.format_file(VOLUME, &[]);
     let older = cluster.follower();
     cluster.stop_node(older);

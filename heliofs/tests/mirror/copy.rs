@@ -968,7 +968,8 @@ fn a_change_of_leader_while_copies_wait_shows_no_less() {
 fn a_restart_of_all_nodes_while_the_source_is_away_shows_no_less() {
     let mut standing = Standing::new();
     let nodes = standing.regions.mirror.nodes.iter();
-    let kept: Vec<PathBuf> = nodes.map(|node| node.data_dir.join("shown-1")).collect();
+    let name = format!("shown-{}", standing.regions.mirror.volume(VOLUME)["id"]);
+    let kept: Vec<PathBuf> = nodes.map(|node| node.data_dir.join(&name)).collect();
     wait_for("it to be kept", Duration::from_secs(60), || {
         kept.iter().all(|path| path.exists()).then_some(())
     });

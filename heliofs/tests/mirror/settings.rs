@@ -125,10 +125,7 @@ fn a_rejected_token_is_reported_until_its_file_is_corrected() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn volumes_of_further_meta_stores_are_mirrored_or_named() {
-    let (mut first, second) = (cluster(&[]), cluster(&[]));
-    first.format_file(VOLUME, &[]);
-    // It is created before the store joins, so it has the id of the first store's volume.
-    second.format_file("clash", &[]);
+    let [mut first, second] = [VOLUME, "clash"].map(|it| support::mirror::with_volume_id_1(1, it));
     let address = second.nodes[0].address();
     first
         .admin(&format!(

@@ -178,17 +178,13 @@ fn a_damaged_object_is_an_error_that_is_logged_and_never_other_bytes() {
     for message in ["corrupt data segment", "a fetched page failed verification"] {
         assert_eq!(log.matches(message).count(), 2, "{message}:\n{log}");
     }
+    let segment = format!("volume {} segment", cluster.volume("objects")["id"]);
     // One more time alone, since paths are asked for one at a time: the line names volume, segment, page and path.
     support::wait_for("the path", std::time::Duration::from_secs(30), || {
         assert!(fs::read(mount.join("flipped")).is_err());
         let log = mount.process.log();
         let named = |line: &str| {
-            let words = [
-                "read failed",
-                "path=\"/flipped\"",
-                "volume 1 segment",
-                "page",
-            ];
+            let words = ["read failed", "path=\"/flipped\"", segment.as_str(), "page"];
             words.iter().all(|word| line.contains(word))
         };
         log.lines().any(named).then_some(())

@@ -19,6 +19,23 @@ pub fn mirror_of(source: &Cluster, url: &str, nodes: usize, flags: &[&str]) -> C
     Cluster::with_dirs(nodes, |_, _| None, &all)
 }
 
+/// An upgraded cluster whose first volume has the id that earlier releases gave it.
+pub fn with_volume_id_1(nodes: usize, volume: &str) -> Cluster {
+    let mut cluster = Cluster::with_dirs(nodes, |_, _| None, &["--keep-core-level"]);
+    cluster.format_file(volume, &[]);
+    cluster.flags.clear();
+    for node in 0..nodes {
+        cluster.stop_node(node);
+        cluster.start_node(node);
+    }
+    cluster.leader();
+    wait_for("the upgrade", Duration::from_secs(60), || {
+        (cluster.volume(volume)["core_level"] == meta_core::limits::CORE_LEVEL_MAX).then_some(())
+    });
+    assert_eq!(cluster.volume(volume)["id"], 1);
+    cluster
+}
+
 /// Gives a volume of the mirror a bucket of its own, in a directory.
 pub fn give_bucket(mirror: &Cluster, volume: &str, bucket: &Path, flags: &[&str]) -> Ran {
     let (url, bucket) = (mirror.volume_url(volume), bucket.to_str().unwrap());

@@ -1,10 +1,12 @@
 //! Calls for operators: status, membership, volumes. All need the cluster token only, no session.
 
+pub(crate) mod meta_store;
+
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use futures::Stream;
-use futures::future::{BoxFuture, join_all, select_ok};
+use futures::future::{BoxFuture, join_all};
 use heliofs_proto::ids::{Ino, NodeId, Position, VolumeId};
 use heliofs_proto::v1;
 use tonic::{Code, Response, Status};
@@ -536,20 +538,7 @@ impl Cluster {
         &'a self,
         volume: &'a str,
     ) -> BoxFuture<'a, Result<Vec<String>, ClusterError>> {
-        let asked = self.peers().into_iter().map(|peer| {
-            let request = self.request(v1::GetVolumeRequest {
-                name: volume.to_owned(),
-            });
-            let call = |mut client: v1::admin_client::AdminClient<_>| async move {
-                or_nothing(client.locate_volume(request).await)
-            };
-            Box::pin(async move {
-                let answer = self.call_peer(&peer, call).await;
-                answer.map_err(|answer| unanswered(&peer, answer))
-            })
-        });
-        let first = select_ok(asked);
-        Box::pin(async { Ok(first.await?.0.addresses) })
+        Box::pin(async move { Ok(self.placement(volume).await?.addresses) })
     }
 
     /// Deletes what an operator has made.

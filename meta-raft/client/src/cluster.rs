@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
+use crate::admin::meta_store::Registry;
 use crate::backoff;
 use crate::error::ClusterError;
 use crate::token::Token;
@@ -83,6 +84,8 @@ struct Inner {
     waits_for_slow_nodes: AtomicBool,
     /// `None`: gRPC.
     wire: Option<Arc<dyn Wire>>,
+    /// Set for a further meta store.
+    registry: OnceLock<Registry>,
 }
 
 /// Where the cluster's nodes may be.
@@ -128,6 +131,7 @@ impl Cluster {
                 channels: Mutex::new(HashMap::new()),
                 waits_for_slow_nodes: AtomicBool::new(false),
                 wire,
+                registry: OnceLock::new(),
             }),
         }
     }
@@ -256,6 +260,10 @@ impl Cluster {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(3)))
+    }
+
+    pub(crate) fn registry(&self) -> &OnceLock<Registry> {
+        &self.inner.registry
     }
 
     pub(crate) fn wire(&self) -> Option<&dyn Wire> {
@@ -559,11 +567,13 @@ impl<'a> Search<'a> {
         };
         self.detail = error.to_string();
         self.refusals.insert(peer.clone(), error);
+        self.cluster.look_for_move();
         Ok(())
     }
 
     /// Remembers a failure; `answered` when the peer lives.
     pub(crate) fn note(&mut self, peer: &str, detail: &str, answered: bool) {
+        self.cluster.look_for_move();
         self.answered |= answered;
         self.detail = format!("{peer}: {detail}");
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use heliofs_proto::ids::VolumeId;
@@ -15,6 +16,7 @@ use crate::replay_holds::ReplayHolds;
 pub struct MirrorBoard {
     told: Arc<Mutex<BTreeMap<VolumeId, (v1::MirrorStatus, Instant)>>>,
     holds: ReplayHolds,
+    has_several_sources: Arc<AtomicBool>,
     unmirrored: Arc<Mutex<BTreeMap<String, String>>>,
     /// By the name of the volume.
     comparisons: Arc<Mutex<BTreeMap<String, v1::MirrorComparison>>>,
@@ -30,6 +32,15 @@ pub(crate) struct Announced {
 }
 
 impl MirrorBoard {
+    /// Records whether this node is configured to mirror more than one cluster.
+    pub fn set_several_sources(&self, several: bool) {
+        self.has_several_sources.store(several, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_several_sources(&self) -> bool {
+        self.has_several_sources.load(Ordering::Relaxed)
+    }
+
     /// A follower says how it is.
     pub fn publish(&self, status: v1::MirrorStatus) {
         let volume = VolumeId(status.volume);

@@ -168,7 +168,12 @@ async fn mirrors(
             "--source must not name a volume when all volumes are promoted",
         ));
     }
-    let all = cluster.mirror_status(None).await?;
+    let report = cluster.mirror_report(None).await?;
+    let all = if report.several_sources {
+        of_one_source(report.mirrors, options.source.as_deref())?
+    } else {
+        report.mirrors
+    };
     // What was handed over is written elsewhere, or is to be taken back by name.
     let mirrors = all.into_iter().filter(|status| {
         let mirror = status.mirror.as_ref();
@@ -192,6 +197,29 @@ async fn mirrors(
         ));
     }
     Ok(mirrors)
+}
+
+/// The consent and the token of a promotion are for one source. The volumes of the other regions
+/// must stay where they are.
+fn of_one_source(
+    mut all: Vec<v1::MirrorStatus>,
+    source: Option<&str>,
+) -> Result<Vec<v1::MirrorStatus>> {
+    const HINT: &str =
+        "name a volume, or pass --source with a cluster that `heliofs mirror status` shows";
+    let Some(source) = source else {
+        return Err(Error::usage("this cluster mirrors several sources").hint(HINT));
+    };
+    let source: MetaUrl = source.parse()?;
+    let is_source = |url: MetaUrl| url.peers.iter().any(|it| source.peers.contains(it));
+    all.retain(|status| {
+        let mirror = status.mirror.as_ref();
+        mirror.is_some_and(|it| it.source.parse().is_ok_and(is_source))
+    });
+    if all.is_empty() {
+        return Err(Error::new(format!("this cluster mirrors no volume of {source}")).hint(HINT));
+    }
+    Ok(all)
 }
 
 /// Promotes one volume.

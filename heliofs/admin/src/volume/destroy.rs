@@ -99,9 +99,11 @@ pub async fn plan<'a>(target: &'a Target, options: &'a DestroyOptions) -> Result
         .with_kind(ErrorKind::Unavailable)
         .hint("see `heliofs raft status`; try again when a leader is elected")
     })?;
+    // Mounts that have followed a planned promotion leave their sessions behind.
+    let has_moved = volume.mirror.as_ref().is_some_and(|it| it.sealed);
     let sessions = leader.sessions.iter();
     let sessions: Vec<_> = sessions
-        .filter(|session| session.volume == volume.id)
+        .filter(|session| session.volume == volume.id && (session.connected || !has_moved))
         .collect();
     // A new leader knows who they are when they are back.
     let unknown = sessions.iter().filter(|it| it.host.is_empty()).count();

@@ -50,8 +50,8 @@ pub fn meta_store_at(first: &Cluster, addresses: Vec<String>) -> Cluster {
 
 /// The further meta store that keeps a volume.
 pub async fn locate(first: &Cluster, volume: &str) -> Option<Cluster> {
-    match first.locate(volume).await {
-        Ok(addresses) => (!addresses.is_empty()).then(|| meta_store_at(first, addresses)),
+    match first.meta_store_of(volume).await {
+        Ok(store) => store,
         // Whoever uses the cluster waits for it, and says what is wrong.
         Err(error) => {
             tracing::debug!(%error, "the cluster does not say which meta store keeps the volume");

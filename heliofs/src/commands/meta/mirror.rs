@@ -1,18 +1,22 @@
-//! Settings of a node whose cluster mirrors another: flags, and the file's section `[mirror]`.
+//! The sources that a node's cluster mirrors: flags, and the file's `[mirror]` sections.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use heliofs_proto::input::{NAME_BYTES_MAX, check_text};
+use heliofs_sdk::internal::cluster_options;
 use meta_client::{Cluster, ClusterOptions, Dial, MetaUrl, Token};
 use meta_server::Node;
-use mirror_sync::{MirrorConfig, Sources, Supervisor};
-use serde::Deserialize;
+use mirror_sync::{MirrorConfig, Sources};
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
 use super::settings;
-use crate::service::node::mirror_target::NodeTarget;
 use crate::service::node::regions;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::units;
@@ -27,146 +31,203 @@ const SOURCE_NODES: &str = "source-nodes";
 const FIND_EVERY: Duration = Duration::from_secs(2);
 
 /// What is mirrored; the same on every node of the cluster.
-#[derive(Args, Clone, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[derive(Args, Clone, Default)]
 pub(super) struct Options {
-    /// Mirror the volumes of this source cluster: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME].
+    /// Mirror the volumes of this source cluster: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME[=NAME]].
+    /// May be repeated for several sources.
     #[arg(long, value_name = "META-URL")]
-    #[serde(rename = "of")]
-    mirror_of: Option<String>,
-    /// A volume to mirror, optionally with a different local name. May be repeated [default: all
-    /// volumes].
+    mirror_of: Vec<String>,
+    /// A volume of the only source to mirror, optionally with a different local name. May be
+    /// repeated [default: all volumes].
     #[arg(long, value_name = "NAME[=NAME]", requires = "mirror_of")]
-    #[serde(rename = "volumes")]
     mirror_volume: Vec<String>,
-    /// The file with a replication token of the source [default: HELIOFS_MIRROR_TOKEN_FILE, then
-    /// ~/.config/heliofs/mirror-token, /etc/heliofs/mirror-token and this cluster's token].
+    /// The file with a replication token of the source. Give it once, or once for each --mirror-of
+    /// [default: HELIOFS_MIRROR_TOKEN_FILE, then ~/.config/heliofs/mirror-token,
+    /// /etc/heliofs/mirror-token and this cluster's token].
     #[arg(long, value_name = "FILE", requires = "mirror_of")]
-    #[serde(rename = "token_file")]
-    mirror_token_file: Option<PathBuf>,
+    mirror_token_file: Vec<PathBuf>,
+    /// The CA certificates (PEM) of the source, which is then reached with TLS only. Give it once,
+    /// or once for each --mirror-of [default: this node's TLS settings].
+    #[arg(long, value_name = "FILE", requires = "mirror_of")]
+    mirror_tls_ca: Vec<PathBuf>,
     /// The name of this mirror's replication slots at the source [default: derived from the
     /// cluster's ID].
     #[arg(long, value_name = "NAME", requires = "mirror_of")]
-    #[serde(rename = "name")]
     mirror_name: Option<String>,
     /// The most log that the source retains for this mirror. A mirror that falls further behind
     /// reloads the volume [default: 1G].
     #[arg(long, value_parser = units::parse_size, value_name = "SIZE", requires = "mirror_of")]
-    #[serde(rename = "log_cap", deserialize_with = "settings::bytes")]
     mirror_log_cap: Option<u64>,
 }
 
-/// The cluster that is mirrored.
-pub(super) struct Source {
-    cluster: Cluster,
-    /// Of the cluster that mirrors it.
-    own: Token,
-    config: MirrorConfig,
+/// The settings for one source.
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct Section {
+    of: Option<String>,
+    volumes: Vec<String>,
+    token_file: Option<PathBuf>,
+    tls_ca: Option<PathBuf>,
+    name: Option<String>,
+    #[serde(deserialize_with = "settings::bytes")]
+    log_cap: Option<u64>,
+}
+
+/// A cluster that is mirrored.
+pub(super) type Source = (Cluster, MirrorConfig);
+
+/// Reads one `[mirror]` or several `[[mirror]]`. An untagged enum would hide which key is wrong.
+pub(super) fn sections<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Section>, D::Error> {
+    struct OneOrSeveral;
+
+    impl<'de> Visitor<'de> for OneOrSeveral {
+        type Value = Vec<Section>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a section [mirror] or sections [[mirror]]")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, one: A) -> Result<Self::Value, A::Error> {
+            Section::deserialize(MapAccessDeserializer::new(one)).map(|it| vec![it])
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, all: A) -> Result<Self::Value, A::Error> {
+            Vec::deserialize(SeqAccessDeserializer::new(all))
+        }
+    }
+
+    from.deserialize_any(OneOrSeveral)
 }
 
 impl Options {
     /// As given; what the file says if no source is.
-    pub(super) fn or_file(self, file: Self) -> Self {
-        match self.mirror_of {
-            Some(_) => self,
-            None => file,
+    pub(super) fn or_file(self, file: Vec<Section>) -> Outcome<Vec<Section>> {
+        let count = self.mirror_of.len();
+        if count == 0 {
+            return Ok(file);
         }
-    }
-
-    /// `None`: this cluster mirrors nothing. `own` is this cluster's token, `dial` how its nodes reach each other.
-    pub(super) fn resolve(self, own: &Token, dial: Dial) -> Outcome<Option<Source>> {
-        let Some(url) = self.mirror_of else {
-            // Of flags clap says so.
-            let is_empty = self.mirror_volume.is_empty()
-                && self.mirror_token_file.is_none()
-                && self.mirror_name.is_none()
-                && self.mirror_log_cap.is_none();
-            return match is_empty {
-                true => Ok(None),
-                false => Err(Failure::usage("[mirror] lacks `of`, the source's META-URL")),
-            };
+        if count > 1 && !self.mirror_volume.is_empty() {
+            return Err(Failure::usage("--mirror-volume needs a single --mirror-of")
+                .hint("write --mirror-of META-URL/VOLUME[=NAME] for each volume"));
+        }
+        let nth = |flag: &str, files: &[PathBuf], index: usize| match files.len() {
+            0 | 1 => Ok(files.first().cloned()),
+            given if given == count => Ok(files.get(index).cloned()),
+            given => {
+                let why = format!("there are {given} of {flag}, but {count} of --mirror-of");
+                Err(Failure::usage(why).hint("give one for all sources, or one for each in order"))
+            }
         };
+        let mut all = Vec::new();
+        for (index, url) in self.mirror_of.into_iter().enumerate() {
+            all.push(Section {
+                of: Some(url),
+                volumes: self.mirror_volume.clone(),
+                token_file: nth("--mirror-token-file", &self.mirror_token_file, index)?,
+                tls_ca: nth("--mirror-tls-ca", &self.mirror_tls_ca, index)?,
+                name: self.mirror_name.clone(),
+                log_cap: self.mirror_log_cap,
+            });
+        }
+        Ok(all)
+    }
+}
+
+impl Section {
+    fn resolve(self, own: &Token, dial: &Dial) -> Outcome<Source> {
+        let Some(of) = self.of else {
+            return Err(Failure::usage("[mirror] lacks `of`, the source's META-URL"));
+        };
+        let (url, renamed) = split_local_name(&of);
         let mut url: MetaUrl = url.parse()?;
-        let token = match self.mirror_token_file.or_else(source_token_file) {
+        let token = match self.token_file.or_else(source_token_file) {
             Some(file) => Token::from_file(&file)?,
             None => own.clone(),
         };
-        let slot = self.mirror_name.as_deref().unwrap_or_default();
-        if !slot.is_empty() && !heliofs_admin::volume::format::is_name(slot) {
+        let slot = self.name.unwrap_or_default();
+        if !slot.is_empty() && !heliofs_admin::volume::format::is_name(&slot) {
             return Err(Failure::usage(
                 "--mirror-name must have 3 to 63 lower-case letters, digits and dashes",
             ));
         }
-        let mut volumes: Vec<(String, String)> = self
-            .mirror_volume
-            .iter()
-            .map(|pair| match pair.split_once('=') {
-                Some((source, local)) => (source.to_owned(), local.to_owned()),
-                None => (pair.clone(), pair.clone()),
-            })
-            .collect();
-        if let Some(volume) = url.volume.take()
-            && !volumes.iter().any(|(source, _)| *source == volume)
-        {
-            volumes.push((volume.clone(), volume));
+        let mut volumes: Vec<_> = self.volumes.iter().map(|it| split_local_name(it)).collect();
+        let in_url = url.volume.take().unwrap_or_default();
+        let is_listed = volumes.iter().any(|(source, _)| *source == in_url);
+        if renamed.is_some() || !in_url.is_empty() && !is_listed {
+            volumes.push((in_url.as_str(), renamed));
         }
-        for (at, (source, local)) in volumes.iter().enumerate() {
-            if source.is_empty() || local.is_empty() {
-                return Err(Failure::usage("--mirror-volume needs a name")
-                    .hint("write NAME, or NAME-AT-THE-SOURCE=NAME-HERE"));
-            }
-            for name in [source, local] {
-                heliofs_proto::input::check_text(
-                    "name in --mirror-volume",
-                    name,
-                    heliofs_proto::input::NAME_BYTES_MAX,
-                )
-                .map_err(Failure::usage)?;
-            }
-            let before = &volumes[..at];
-            if before.iter().any(|(s, l)| s == source || l == local) {
-                return Err(Failure::usage(format!(
-                    "--mirror-volume {source}={local}: one of the names is already in use"
-                )));
-            }
-        }
+        let volumes = volumes
+            .into_iter()
+            .map(|(source, local)| (source.to_owned(), local.unwrap_or(source).to_owned()));
         let config = MirrorConfig {
             url: url.to_string(),
-            volumes,
-            slot: self.mirror_name.unwrap_or_default(),
-            log_bytes_max: self.mirror_log_cap.unwrap_or(0),
+            volumes: volumes.collect(),
+            slot,
+            log_bytes_max: self.log_cap.unwrap_or(0),
         };
-        let options = ClusterOptions {
-            dial,
-            ..ClusterOptions::default()
+        let options = match self.tls_ca {
+            None => ClusterOptions {
+                dial: dial.clone(),
+                ..ClusterOptions::default()
+            },
+            ca => cluster_options(ca)?,
         };
-        let cluster = Cluster::new(url.peers, token, options);
-        Ok(Some(Source {
-            cluster,
-            own: own.clone(),
-            config,
-        }))
+        Ok((Cluster::new(url.peers, token, options), config))
     }
 }
 
-impl Source {
-    /// Follows it while the node leads, until the node stops.
-    pub(super) fn follow(self, node: &Node) -> Sources {
-        let context = node.context();
-        let target = Arc::new(NodeTarget(context.clone()));
-        tracing::info!(source = self.config.url, "this cluster mirrors another");
-        let file = context.config.data_dir.join(SOURCE_NODES);
-        known_nodes::keep(file, &self.config.url, vec![self.cluster.clone()]);
-        let (source, stop) = (self.cluster.clone(), context.cancel.clone());
-        context.tasks.spawn(async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                never = find_source(source) => match never {},
-            }
-        });
-        let supervisor = Supervisor::new(self.cluster, self.own, target, self.config);
-        regions::supervise(node, supervisor)
+fn split_local_name(text: &str) -> (&str, Option<&str>) {
+    let parts = text.split_once('=');
+    parts.map_or((text, None), |(source, local)| (source, Some(local)))
+}
+
+/// `own` is this cluster's token, and `dial` is how its nodes reach each other.
+pub(super) fn resolve(all: Vec<Section>, own: &Token, dial: &Dial) -> Outcome<Vec<Source>> {
+    let all = all.into_iter().filter(|it| *it != Section::default());
+    let sources: Vec<Source> = all
+        .map(|it| it.resolve(own, dial))
+        .collect::<Outcome<_>>()?;
+    // A volume keeps its slot's name when it moves from one source to another.
+    if sources.windows(2).any(|it| it[0].1.slot != it[1].1.slot) {
+        return Err(Failure::usage(
+            "all [[mirror]] sections need the same `name`",
+        ));
     }
+    let (mut there, mut here) = (BTreeSet::new(), BTreeSet::new());
+    for (_, config) in &sources {
+        for (source, local) in &config.volumes {
+            if source.is_empty() || local.is_empty() {
+                return Err(Failure::usage("a volume to mirror needs a name")
+                    .hint("write NAME, or NAME-AT-THE-SOURCE=NAME-HERE"));
+            }
+            for name in [source, local] {
+                check_text("name of a volume to mirror", name, NAME_BYTES_MAX)
+                    .map_err(Failure::usage)?;
+            }
+            if !there.insert(format!("{}/{source}", config.url)) || !here.insert(local.clone()) {
+                return Err(Failure::usage(format!(
+                    "cannot mirror {source} as {local}: one of the names is already in use"
+                )));
+            }
+        }
+    }
+    Ok(sources)
+}
+
+/// Follows the sources while the node leads, until the node stops.
+pub(super) fn follow(node: &Node, own: &Token, sources: Vec<Source>) -> Sources {
+    let context = node.context();
+    for (index, (cluster, config)) in sources.iter().enumerate() {
+        tracing::info!(source = config.url, "this cluster mirrors another");
+        let file = context.config.data_dir.join(match index {
+            0 => SOURCE_NODES.to_owned(),
+            _ => format!("{SOURCE_NODES}-{index}"),
+        });
+        known_nodes::keep(file, &config.url, vec![cluster.clone()]);
+        let (finding, stop) = (find_source(cluster.clone()), context.cancel.clone());
+        context.tasks.spawn(stop.run_until_cancelled_owned(finding));
+    }
+    regions::supervise(node, own, sources)
 }
 
 async fn find_source(source: Cluster) -> Infallible {
@@ -177,5 +238,38 @@ async fn find_source(source: Cluster) -> Infallible {
             Err(error) => tracing::debug!(%error, "cannot get the addresses of the source's nodes"),
         }
         tokio::time::sleep(FIND_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_has_one_section_or_several() {
+        let read = |text: &str| toml::from_str::<settings::FileSettings>(text).map(|it| it.mirror);
+        let two = "[[mirror]]\nof = 'helio://a'\n[[mirror]]\nof = 'helio://b'\ntls_ca = 'b.pem'";
+        let cas: Vec<_> = read(two).unwrap().into_iter().map(|it| it.tls_ca).collect();
+        assert_eq!(cas, [None, Some(PathBuf::from("b.pem"))]);
+        for header in ["[mirror]", "[[mirror]]"] {
+            assert_eq!(read(header).unwrap().len(), 1);
+            let error = read(&format!("{header}\noff = 1")).err().unwrap();
+            assert!(error.message().contains("off"), "{error}");
+        }
+    }
+
+    #[test]
+    fn flags_that_fit_no_single_source_are_rejected() {
+        for (tokens, volumes, is_valid) in
+            [(1, 0, true), (3, 0, true), (2, 0, false), (1, 1, false)]
+        {
+            let options = Options {
+                mirror_of: vec!["helio://a".to_owned(); 3],
+                mirror_token_file: vec![PathBuf::from("token"); tokens],
+                mirror_volume: vec!["photos".to_owned(); volumes],
+                ..Options::default()
+            };
+            assert_eq!(options.or_file(Vec::new()).is_ok(), is_valid);
+        }
     }
 }

@@ -38,7 +38,8 @@ pub(super) struct FileSettings {
     log: Log,
     cache: Cache,
     pub(super) tls: tls::Options,
-    pub(super) mirror: mirror::Options,
+    #[serde(deserialize_with = "mirror::sections")]
+    pub(super) mirror: Vec<mirror::Section>,
 }
 
 #[derive(Default, Deserialize)]

@@ -28,7 +28,8 @@ pub(crate) struct Options {
     url: String,
     /// The volume [default: every volume that this cluster mirrors].
     name: Option<String>,
-    /// The source, if it is reached at another address than the mirror's nodes use.
+    /// The source, if it is reached at another address than the mirror's nodes use. If the cluster
+    /// mirrors several sources and you name no volume, it selects the volumes of this one.
     #[arg(long, value_name = "META-URL")]
     source: Option<String>,
     /// File with an admin token of the source; a replication token cannot hand a volume over

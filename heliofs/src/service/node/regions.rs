@@ -2,23 +2,25 @@
 
 use std::sync::Arc;
 
-use meta_client::{ClusterOptions, Dial, Token};
+use meta_client::{Cluster, ClusterOptions, Dial, Token};
 use meta_server::Node;
-use mirror_sync::{Sources, Supervisor};
+use mirror_sync::{MirrorConfig, Sources, Supervisor};
 
 use super::mirror_target::NodeTarget;
 use crate::target::connect::source_token_file;
 
-/// Runs the supervisor until the node stops.
-pub(crate) fn supervise(node: &Node, supervisor: Supervisor) -> Sources {
-    let (context, sources) = (node.context(), supervisor.sources());
-    context.tasks.spawn(supervisor.run(context.cancel.clone()));
-    sources
-}
-
 /// For a node without `--mirror-of`, whose cluster token is `own`. Its volumes become mirrors when
 /// they rejoin after a promotion.
 pub(crate) fn stand_by(node: &Node, own: &Token) -> Sources {
+    supervise(node, own, Vec::new())
+}
+
+/// Mirrors the `configured` sources until the node stops.
+pub(crate) fn supervise(
+    node: &Node,
+    own: &Token,
+    configured: Vec<(Cluster, MirrorConfig)>,
+) -> Sources {
     let context = node.context();
     let options = ClusterOptions {
         dial: Dial::new(context.config.tls.clone()),
@@ -31,8 +33,9 @@ pub(crate) fn stand_by(node: &Node, own: &Token) -> Sources {
         None => Ok(fallback.clone()),
     });
     let target = Arc::new(NodeTarget(context.clone()));
-    supervise(
-        node,
-        Supervisor::without_source(options, find_token, own.clone(), target),
-    )
+    let supervisor = Supervisor::with_sources(configured, options, find_token, own.clone(), target);
+    let sources = supervisor.sources();
+    context.mirrors.set_several_sources(sources.has_several());
+    context.tasks.spawn(supervisor.run(context.cancel.clone()));
+    sources
 }

@@ -344,7 +344,7 @@ impl Admin for AdminService {
         if let Some(settings) = &mut create.settings {
             settings.core_level = settings.core_level.max(known);
         }
-        self.separate_volume_ids().await?;
+        self.separate_volume_ids(&create.name, known > 0).await?;
         let name = create.name.clone();
         match self.propose_local(Op::VolumeCreate(create)).await? {
             LocalReply::VolumeCreated(_) => {

@@ -35,6 +35,9 @@ const ROUND_WITHIN: Duration = Duration::from_secs(10);
 /// Set in the numbers of other stores' volumes, and in no volume's id.
 const PLACED: u32 = 1 << 31;
 
+/// Response metadata by which a client that locates a volume again tells it from a later namesake.
+const NUMBER_KEY: &str = "heliofs-volume-number";
+
 /// What a round over all further stores came to.
 #[derive(Default)]
 pub(super) struct Round {
@@ -285,12 +288,15 @@ impl AdminService {
             let store = objects
                 .meta_stores()
                 .find(|(store, _)| *store == placed.meta_store);
-            store.map(|(_, store)| store.clone())
+            store.map(|(_, store)| (store.clone(), placed.number))
         };
         // What is known is told without a majority, too: volumes don't move.
         if self.ctx.seen(name, grant).is_err() && look().is_none() {
             self.ctx.catch_up().await?;
         }
-        Ok(Response::new(look().unwrap_or_default()))
+        let (store, number) = look().unwrap_or_default();
+        let mut response = Response::new(store);
+        response.metadata_mut().insert(NUMBER_KEY, number.into());
+        Ok(response)
     }
 }

@@ -253,6 +253,7 @@ impl AdminService {
         Ok(Response::new(v1::MirrorStatusResponse {
             mirrors,
             unmirrored,
+            several_sources: self.ctx.mirrors.has_several_sources(),
         }))
     }
 

@@ -12,15 +12,22 @@ use super::checks::{Answer, internal};
 use crate::auth::Grant;
 use crate::levels::PRODUCTION_SAFETY;
 use crate::mirrors::Announced;
-use crate::store::objects::DEPLOYMENT;
 
 /// The limit for a URL or token that is stored. It fits fifteen host names of maximum length.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// Each further meta store numbers its volumes in one of these ranges. The first store has range 0.
-/// All ids stay below 2^31, which mirrors require.
-const ID_RANGES: u32 = 32_000;
-const IDS_PER_RANGE: u32 = 1 << 16;
+/// Mirrors need ids below 2^31. The ids from here up to that are given out one by one.
+const SKIPS_END: u32 = (1 << 31) - (1 << 24);
+
+/// A skip takes at most this fraction of the remaining ids, so skips never use them up. The longest
+/// one is about 500,000 at first, and 4,000 after 40,000 volumes.
+const SKIP_DIVISOR: u32 = 4096;
+
+/// The id of a new volume, if `next` is the lowest that it may have.
+fn skip_ids(next: u32, random: u32) -> u32 {
+    let longest = SKIPS_END.saturating_sub(next) / SKIP_DIVISOR;
+    next + random % (longest + 1)
+}
 
 fn check_address(address: &v1::RegionAddress) -> Result<(), Status> {
     let url = &address.url;
@@ -34,21 +41,37 @@ fn check_address(address: &v1::RegionAddress) -> Result<(), Status> {
 }
 
 impl AdminService {
-    /// Makes a further meta store number new volumes differently from the other stores. A volume
-    /// keeps its id in a mirror, so one cluster could not otherwise mirror several stores.
-    pub(super) async fn separate_volume_ids(&self) -> Result<(), Status> {
-        let is_further = self.objects().of_kind(DEPLOYMENT).next().is_some();
-        let Some(cluster) = self.ctx.state.cluster_id().filter(|_| is_further) else {
-            return Ok(());
-        };
-        // Without it the volume still works, and a mirror reports the conflict if there is one.
-        if self.ctx.state.level() < PRODUCTION_SAFETY
-            && (self.ctx.core_levels.ask_nodes(&self.raft).await == 0
-                || self.all_know(PRODUCTION_SAFETY, "id ranges").await.is_err())
-        {
+    /// Skips a random number of ids before the volume `name` is created, because it keeps its id in
+    /// every cluster that mirrors it. A range for each cluster would not do: loading a mirror moves
+    /// the counter into the source's range. Ids still only rise, so the token of a destroyed volume
+    /// never opens a later one.
+    ///
+    /// `may_raise`: all nodes have just responded, and no rollback has to stay possible.
+    pub(super) async fn separate_volume_ids(
+        &self,
+        name: &str,
+        may_raise: bool,
+    ) -> Result<(), Status> {
+        self.ctx.check_lead()?;
+        self.ctx.catch_up().await?;
+        if self.ctx.state.volume_named(name).is_some() {
             return Ok(());
         }
-        let floor = (1 + cluster.0 % ID_RANGES) * IDS_PER_RANGE;
+        if self.ctx.state.level() < PRODUCTION_SAFETY
+            && (!may_raise
+                || self
+                    .all_know(PRODUCTION_SAFETY, "random ids")
+                    .await
+                    .is_err())
+        {
+            tracing::warn!(
+                volume = name,
+                "the volume gets a consecutive id, which other clusters may use too, because a node \
+                 is down, runs an earlier release or has --keep-core-level"
+            );
+            return Ok(());
+        }
+        let floor = skip_ids(self.ctx.state.next_volume_id(), rand::random());
         done(self.propose_local(Op::VolumeIdFloor(floor)).await?)
     }
 
@@ -248,5 +271,23 @@ impl Regions for AdminService {
             .filter(|(_, placed)| grant.sees(VolumeId(placed.number)));
         let ids = visible.map(|(object, placed)| (object.name.clone(), placed.id));
         Ok(Response::new(v1::ListPlacedResponse { ids: ids.collect() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_million_volumes_get_rising_ids_that_can_be_mirrored() {
+        let mut next = 1;
+        for number in 0..1_000_000u32 {
+            let id = skip_ids(next, number.wrapping_mul(0x9e37_79b9));
+            assert!((next..u32::MAX / 2).contains(&id), "{id} after {next}");
+            if number == 40_000 {
+                assert_eq!(skip_ids(next, 2000), next + 2000);
+            }
+            next = id + 1;
+        }
     }
 }

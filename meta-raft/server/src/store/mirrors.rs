@@ -14,6 +14,11 @@ const PAGE: usize = 1024;
 const SENT_BYTES: usize = 1 << 20;
 
 impl State {
+    /// The lowest id above those of all volumes that this cluster has ever had or mirrored.
+    pub(crate) fn next_volume_id(&self) -> u32 {
+        self.memory().next_volume
+    }
+
     /// What makes the volume a mirror; `None`: it is none, or does not exist.
     pub fn mirror(&self, volume: VolumeId) -> Option<v1::MirrorOf> {
         self.lock_volume(volume)?.record.mirror.clone()

@@ -174,8 +174,8 @@ fn uuids(volume: &Volume) -> impl Iterator<Item = &str> {
     buckets.map(|storage| storage.uuid.as_str())
 }
 
-/// Fails unless both are regions of one volume. Equal ids do not prove that, because every cluster
-/// counts them from 1.
+/// Fails unless both are regions of one volume. Equal ids do not prove that, because clusters
+/// choose them independently.
 pub(crate) fn same_volume(one: &Volume, other: &Volume) -> Result<()> {
     not_a_drill(one)?;
     not_a_drill(other)?;
