@@ -9,7 +9,17 @@ from .facts import UNREADABLE, Observation, Outcome, Tree, show_tree
 from .model import COUNTED_LOSS, Model, Role
 from .steps import Step
 
-RULES = ("one-writer", "files", "marks", "tokens", "health", "fence", "loss-count", "progress")
+RULES = (
+    "one-writer",
+    "files",
+    "marks",
+    "tokens",
+    "health",
+    "fence",
+    "loss-count",
+    "progress",
+    "mutual",
+)
 
 # The documented seconds until a leader notices that it is behind or succeeded, and until `status`
 # notices a problem.
@@ -38,7 +48,7 @@ def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> list
             )
             for it in seen.writers
             if not model.sites[it].uninformed
-        ]
+        ] + list(_mutual(model, seen))
     return [
         *_one_writer(model, seen),
         *_files(model, seen),
@@ -47,7 +57,15 @@ def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> list
         *_health(model, seen),
         *_announcements(model, step, outcome, seen),
         *_progress(model, step, outcome, seen),
+        *_mutual(model, seen),
     ]
+
+
+def _mutual(model: Model, seen: Observation) -> Iterator[Violation]:
+    for volume in seen.unreplicated:
+        writer, mirror = model.mutual[volume]
+        message = f"a file that is written to {volume} at {writer} cannot be read at {mirror}"
+        yield Violation("mutual", message, shell.replicates(model, volume), PATIENCE)
 
 
 def _one_writer(model: Model, seen: Observation) -> Iterator[Violation]:

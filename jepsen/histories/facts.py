@@ -48,6 +48,8 @@ class Observation:
     moments: Mapping[str, Tree | None] = field(default_factory=dict)
     # Whether the backup has caught up with the only writer.
     backed_up: bool = True
+    # The volumes of `Model.mutual` whose new data did not reach their running mirror.
+    unreplicated: tuple[str, ...] = ()
 
     @property
     def writers(self) -> list[str]:

@@ -103,7 +103,10 @@ def _on_cluster(model: Model, name: str) -> Iterator[str]:
     if role is Role.EMPTY:
         yield from (f"drill {name} {moment}" for moment in moments)
         if owner:
-            yield from (f"mirror {name} {bucket}" for bucket in ("shared", "replica"))
+            for bucket in ("shared", "replica"):
+                yield f"mirror {name} {bucket}"
+                if model.can_mirror_mutually:
+                    yield f"mirror {name} {bucket} mutual"
         else:
             ways = ["plain", "sure"]
             ways += ["data-bucket"] if model.backup.bucket else []

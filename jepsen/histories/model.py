@@ -72,6 +72,7 @@ class Backup:
 @dataclass
 class Model:
     can_recover_in_place: bool = True
+    can_mirror_mutually: bool = True
     # The number of the next step, which makes versions and the names of buckets and tokens unique.
     number: int = 1
     sites: dict[str, Site] = field(default_factory=lambda: {name: Site() for name in SITES})
@@ -87,6 +88,8 @@ class Model:
     trees: list[Tree] = field(default_factory=lambda: [{}])
     allowed: list[Tree] = field(default_factory=lambda: [{}])
     drills: dict[str, list[Tree]] = field(default_factory=dict)
+    # The volumes that mirrors have formatted, each with the sites that write and mirror it.
+    mutual: dict[str, tuple[str, str]] = field(default_factory=dict)
 
     @property
     def running_owner(self) -> str | None:
@@ -181,6 +184,9 @@ class Model:
                     True,
                     Disk(Role.MIRROR, self.owner, tokens=[f"token{self.number}"]),
                 )
+                if "mutual" in step.arguments:
+                    assert self.owner
+                    self.mutual[f"own{self.number}"] = (name, self.owner)
             case "wipe":
                 self.sites[name] = Site()
             case "save-disk":
@@ -195,6 +201,8 @@ class Model:
                     site.disk.revoke(self.backup.disk.revoked)
                 if outcome.ok and self.owner in (name, None):
                     self._accept_announced_loss(site, outcome)
+        if step.kind in ("wipe", "roll-disk-back"):
+            self.mutual = {it: sites for it, sites in self.mutual.items() if name not in sites}
         if step.kind in ("wipe", "roll-disk-back") and self.owner == name:
             self.owner = None
             self.allowed = self.trees_at("latest")

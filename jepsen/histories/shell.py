@@ -75,6 +75,12 @@ def _on_site(model: Model, step: Step) -> list[str]:
                 _grant(model, name),
             ]
             lines.append(f"await 60 caught_up {name} {model.owner}")
+            if "mutual" in step.arguments:
+                own = f"own{model.number}"
+                lines += [
+                    f"heliofs format ${name}/{own} --storage file --bucket ~/{own} --no-backup",
+                    f"add_source {model.owner} {name}",
+                ]
             if "replica" in step.arguments:
                 lines.append(
                     f"try heliofs mirror bucket {volume} --storage file --bucket ~/bucket{model.number}"
@@ -165,6 +171,10 @@ def backup(model: Model) -> str:
 
 def past(model: Model, moment: str) -> str:
     return f"past {_moment(moment)} {backup(model)}"
+
+
+def replicates(model: Model, volume: str) -> str:
+    return f"replicates {volume} {' '.join(model.mutual[volume])}"
 
 
 def shows(allowed: Sequence[Tree], command: str) -> str:

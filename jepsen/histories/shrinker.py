@@ -36,6 +36,7 @@ def _edits(steps: History) -> Iterator[Callable[[History], History]]:
     for size in (1, 2):
         for start in range(len(steps) - size, 0, -1):
             yield _without_range(start, start + size)
+    yield _one_way
     for word in SIMPLER:
         yield _simplified(word)
 
@@ -47,6 +48,10 @@ def _without_kinds(kinds: Sequence[str]) -> Callable[[History], History]:
 def _without_range(start: int, end: int) -> Callable[[History], History]:
     """The last step stays, because the rules held before it."""
     return lambda steps: steps[:start] + steps[end:] if end < len(steps) else steps
+
+
+def _one_way(steps: History) -> History:
+    return tuple(Step(it.kind, it.arguments[:2]) if it.kind == "mirror" else it for it in steps)
 
 
 def _simplified(word: str) -> Callable[[History], History]:

@@ -22,7 +22,7 @@ GRAMMAR = {
     "revoke": "",
     "move-bucket": "",
     "move-backup": "",
-    "mirror": f"{SITE} (shared|replica)",
+    "mirror": f"{SITE} (shared|replica)( mutual)?",
     "promote": SITE,
     "force": f"{SITE} (plain|sure|take-back)",
     "rejoin": SITE,

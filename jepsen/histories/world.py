@@ -34,6 +34,9 @@ class World:
             "heliofs backup recover --help | grep -oE -- '--[a-z-]+' | xargs"
         )
 
+    def can_mirror_mutually(self) -> bool:
+        return self._run("heliofs meta --help | grep -e --mirror-tls-ca", quiet=True).ok
+
     def perform(self, model: Model, step: Step) -> Outcome:
         self.script += ["", f"# {step}"]
         print(f"\n# {step}", file=self._log)
@@ -61,19 +64,25 @@ class World:
         visits = {
             name: self._visit(model, name) for name, site in model.sites.items() if site.serves
         }
+        unreplicated = tuple(
+            volume
+            for volume, sites in model.mutual.items()
+            if all(model.sites[it].up for it in sites)
+            and not self._record(shell.replicates(model, volume)).ok
+        )
         if model.bucket_is_down or model.destroyed:
-            return Observation(visits, backed_up=False)
+            return Observation(visits, backed_up=False, unreplicated=unreplicated)
         writers = [
             name for name, it in visits.items() if it.writable and model.owner in (name, None)
         ]
         backed_up = bool(writers) and self._record(f"backed_up {writers[0]}").ok
         readable = backed_up or model.backup.current
-        return Observation(visits, self._moments(model) if readable else {}, backed_up)
+        return Observation(visits, self._moments(model) if readable else {}, backed_up, unreplicated)
 
     def buckets(self, site: str) -> tuple[str, str | None]:
         """The volume's bucket and the backup's separate one, as an operator would note them."""
         data = Path(self._json(f"heliofs config ${site}/vol")["bucket"]).name
-        [backup] = self._json(f"heliofs backup status ${site}")
+        [backup] = self._json(f"heliofs backup status ${site}/vol")
         return data, Path(backup["bucket"]).name if backup["separate_bucket"] else None
 
     def _visit(self, model: Model, name: str) -> Visit:

@@ -44,6 +44,14 @@ stop() {
     wait "${nodes[$1]}" || true
 } 2>/dev/null
 
+# SITE SOURCE: restarts the node with one more source.
+add_source() {
+    local flags
+    flags=$(<"$1/flags")
+    [[ $flags == *"${!2}"* ]] || echo "$flags --mirror-of ${!2}" >"$1/flags"
+    stop "$1" && start "$1"
+}
+
 # SITE ID: gives the cluster a second voter for a while.
 add_node() {
     "$HELIOFS" meta --id "$2" --data-dir "$PWD/second" --listen 127.0.0.1:7004 >>second.log 2>&1 &
@@ -155,13 +163,21 @@ now() { date -u +%FT%T.%NZ; }
 backed_up() { await 30 has_recovery_point "$1" "$(now)"; }
 has_recovery_point() {
     local report pattern='"recovery_point": *"([^"]+)"'
-    report=$(heliofs backup status "${!1}" --json)
+    report=$(heliofs backup status "${!1}/vol" --json)
     [[ $report =~ $pattern && ${BASH_REMATCH[1]} > $2 ]] || { grep -E '"(state|problem)"' <<<"$report"; return 1; }
 }
 
 # MIRROR SOURCE
 caught_up() { await 5 heliofs mirror wait "${!1}/vol" "$(heliofs mirror token "${!2}/vol")" --timeout 5s; }
 fill_replica() { timeout -k 2 20 "$HELIOFS" mirror worker "${!1}/vol" --once; }
+
+# VOLUME SOURCE MIRROR: whether a new file of another volume than `vol` can be read at its mirror.
+replicates() {
+    rm -rf sent received && mkdir sent && now >"sent/$(now)" &&
+        heliofs sync sent/ "${!2}/$1/" &&
+        await 10 heliofs mirror wait "${!3}/$1" "$(heliofs mirror token "${!2}/$1")" --timeout 5s &&
+        heliofs sync "${!3}/$1/" received/ && cmp sent/* "received/$(ls sent)"
+}
 
 ## Assertions, with which a printed history ends
 

@@ -25,10 +25,10 @@ class History:
         self.good("write f1", a=writes(OLD, fenced=fenced))
         self.good("mark m1", a=writes(OLD, fenced=fenced))
 
-    def broken(self, text, ok=True, said="", moments=None, backed_up=True, **visits):
+    def broken(self, text, ok=True, said="", moments=None, backed_up=True, stuck=(), **visits):
         step, outcome = parse_step(text), Outcome(ok, said)
         assert step in possible(self.model), step
-        seen = Observation(visits, moments or {}, backed_up)
+        seen = Observation(visits, moments or {}, backed_up, stuck)
         self.model.apply(step, outcome)
         self.violations = check(self.model, step, outcome, seen)
         self.model.learn(seen)
@@ -181,3 +181,11 @@ class Reports(unittest.TestCase):
         self.assertEqual(
             History().good("wipe a").broken("recover b m1 sure", ok=False), ["progress"]
         )
+
+
+class MutualMirrors(unittest.TestCase):
+    def test_a_promotion_must_not_stop_the_mirror_in_the_other_direction(self):
+        history = History().good("mirror b shared mutual", a=writes(OLD), b=Visit(OLD))
+        broken = history.broken("promote b", a=Visit(OLD), b=writes(OLD), stuck=("own4",))
+        self.assertEqual(broken, ["mutual"])
+        self.assertEqual(history.good("wipe a", b=writes(OLD)).model.mutual, {})

@@ -38,7 +38,7 @@ class Search(unittest.TestCase):
             return ran if ran[-1].kind == "rejoin" else None
 
         steps = parse(
-            "format fenced; write f1; mirror b replica; stop b; boot b; mark m1; promote b; revoke; rejoin a"
+            "format fenced; write f1; mirror b replica mutual; stop b; boot b; mark m1; promote b; revoke; rejoin a"
         )
         self.assertEqual(
             show(shrink(steps, fails)), "format unfenced; mirror b shared; promote b; rejoin a"
