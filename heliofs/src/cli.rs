@@ -94,6 +94,8 @@ pub(crate) enum Command {
     Info(commands::info::Options),
     /// List open and locked files on all clients.
     Lsof(commands::lsof::Options),
+    /// End a client's session, which releases its locks, delegations and open files.
+    Evict(commands::evict::Options),
     /// Show or change a volume's settings.
     Config(commands::config::Options),
     /// Manage continuous backups, and recover volumes from them.
@@ -207,6 +209,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Init(command) => commands::init::run(&command, json),
         Command::Info(options) => wait(commands::info::run(options, json)),
         Command::Lsof(options) => wait(commands::lsof::run(options, json)),
+        Command::Evict(options) => wait(commands::evict::run(options, json)),
         Command::Config(options) => wait(commands::config::run(options, json)),
         Command::Backup(command) => wait(commands::backup::run(command, json)),
         Command::Dump(options) => wait(commands::dump::run(options, json)),

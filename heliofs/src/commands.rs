@@ -13,6 +13,7 @@ pub(crate) mod console;
 pub(crate) mod csi;
 pub(crate) mod destroy;
 pub(crate) mod dump;
+pub(crate) mod evict;
 pub(crate) mod format;
 pub(crate) mod fsck;
 pub(crate) mod gateway;

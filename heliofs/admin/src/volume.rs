@@ -8,6 +8,7 @@ pub mod compact;
 pub mod config;
 pub mod destroy;
 pub mod dump;
+pub mod evict;
 pub mod format;
 pub mod fsck;
 pub mod gc;
@@ -47,6 +48,7 @@ fn operations_are_send(
     send(config::configure(target, &Default::default(), silent));
     send(destroy::destroy(target, &Default::default()));
     send(dump::dump(target, to, &Default::default(), silent));
+    send(async { evict::plan(target, &[]).await?.execute().await });
     send(format::format(target, options, silent));
     send(fsck::fsck(target, &Default::default(), silent));
     send(gc::gc(target, &Default::default(), silent));

@@ -116,6 +116,7 @@ fn print_sessions(sessions: &[Mount]) -> Outcome {
         "heard",
         "build",
         "proxy group",
+        "session",
     ]);
     for session in sessions {
         let heard = match session.connected {
@@ -137,6 +138,7 @@ fn print_sessions(sessions: &[Mount]) -> Outcome {
             heard,
             session.build.clone(),
             show_proxies(session),
+            session.session.clone(),
         ]);
     }
     output::print_table(&table)

@@ -17,6 +17,7 @@ pub mod cluster;
 mod dial;
 mod elections;
 pub mod error;
+mod evict;
 mod failover;
 pub mod health;
 mod mirror;

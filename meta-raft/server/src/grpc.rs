@@ -4,12 +4,14 @@
 //!   `meta_stores`, `inherit`: deployments of several clusters; `dirty`: what proxies have yet to upload; `checks`: what services share;
 //!   [`status`]: how failures look
 //! - `backups`: settings, marks and state of backups; `holds`: what held dumps retain; `health`: checks of buckets
+//! - `evict`: ends the sessions of clients
 //! - elsewhere: [`crate::sessions::attach`], [`crate::changelog`], and between nodes [`crate::raft::service`]
 
 pub mod admin;
 mod backups;
 pub(crate) mod checks;
 mod dirty;
+mod evict;
 mod health;
 mod holds;
 mod inherit;
@@ -26,6 +28,7 @@ use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1::admin_server::AdminServer;
 use heliofs_proto::v1::backups_server::BackupsServer;
 use heliofs_proto::v1::changelog_server::ChangelogServer;
+use heliofs_proto::v1::clients_server::ClientsServer;
 use heliofs_proto::v1::health_server::HealthServer;
 use heliofs_proto::v1::regions_server::RegionsServer;
 use heliofs_proto::v1::sessions_server::SessionsServer;
@@ -98,6 +101,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     let admin = admin::AdminService::new(ctx.clone(), raft, authority, applies.clone());
     node.tasks
         .spawn(admin.clone().keep_meta_stores(node.cancel.clone()));
+    let clients = ClientsServer::new(admin.clone());
     let regions = RegionsServer::new(admin.clone());
     let backups = BackupsServer::new(backups::BackupService {
         admin: admin.clone(),
@@ -115,6 +119,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     let routes = Routes::new(Guarded::new(sessions, authority()))
         .add_service(Guarded::new(admin, authority()))
         .add_service(Guarded::new(backups, authority()))
+        .add_service(Guarded::new(clients, authority()))
         .add_service(Guarded::new(health, authority()))
         .add_service(Guarded::new(regions, authority()))
         .add_service(Guarded::new(follow, authority()));

@@ -104,7 +104,7 @@ pub async fn status(cluster: &Cluster, wanted: Option<&str>) -> Result<Status> {
 }
 
 impl Mount {
-    fn new(session: &SessionStatus, volumes: &[Volume]) -> Self {
+    pub(crate) fn new(session: &SessionStatus, volumes: &[Volume]) -> Self {
         let proxies = session.proxies.as_ref().filter(|it| !it.why.is_empty());
         let volume = volumes.iter().find(|volume| volume.id == session.volume);
         Self {

@@ -65,6 +65,7 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Admin/Inherit", ADMINS),
     ("/heliofs.v1.Backups/Status", &[Volume, Metrics]),
     ("/heliofs.v1.Backups/Change", ADMINS),
+    ("/heliofs.v1.Clients/Evict", ADMINS),
     (
         "/heliofs.v1.Health/CheckBuckets",
         &[Volume, Metrics, Proxy, Replication],
