@@ -2,7 +2,8 @@
 //! and an empty memory. Raft itself is left to the runs with real processes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, OnceLock};
 
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1;
@@ -17,8 +18,12 @@ use crate::invariants;
 use crate::machine::pause;
 use crate::node::{Node, Proposal};
 use crate::records::Memory;
+use crate::variant::Variant;
 
 pub(crate) const NODES: [&str; 3] = ["one:1", "two:1", "three:1"];
+
+/// For how many inodes the leaders of this process track caches, unless it is the default.
+pub(crate) static TRACKED_INODES: OnceLock<NonZeroUsize> = OnceLock::new();
 
 /// See the module.
 pub(crate) struct Cluster {
@@ -56,13 +61,23 @@ impl Cluster {
         tracing::info!(term, "elected");
         let (node, proposals) = Node::new(term, self.memory.clone());
         let place = term as usize % NODES.len();
+        let mut timings = SessionTimings::default();
+        if Variant::LongGrace.is_on() {
+            timings.lease *= 5;
+        }
+        if Variant::NoExpiry.is_on() {
+            timings.timeout *= 100;
+        }
         let leader = Arc::new(Leader {
             id: NodeId(place as u64 + 1),
             node: Box::new(node.clone()),
-            hub: Hub::new(self.memory.clone(), SessionTimings::default()),
+            hub: Hub::new(self.memory.clone(), timings),
             leadership: node.leadership.subscribe(),
             damage: Default::default(),
         });
+        if let Some(&max) = TRACKED_INODES.get() {
+            leader.hub.set_tracked_inodes_max(max);
+        }
         if let Some(rate) = self.inline_rate {
             leader.hub.set_inline_rate(rate);
         }

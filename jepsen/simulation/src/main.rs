@@ -57,6 +57,9 @@ struct Cli {
     /// Encrypts the volume. Other threads then encode segments, so a seed may not repeat exactly.
     #[arg(long)]
     encrypt: bool,
+    /// Lets the leader track the caches of only this many inodes, so that mounts must revalidate.
+    #[arg(long)]
+    tracked_inodes: Option<std::num::NonZeroUsize>,
 }
 
 /// Plays one schedule; returns the promises that were broken.
@@ -107,6 +110,9 @@ fn main() -> anyhow::Result<ExitCode> {
         VARIANT.get_or_init(|| variant);
     }
     records::IS_PRODUCTION.store(cli.production, Ordering::Relaxed);
+    if let Some(max) = cli.tracked_inodes {
+        cluster::TRACKED_INODES.get_or_init(|| max);
+    }
     if cli.encrypt {
         records::encrypt()?;
     }

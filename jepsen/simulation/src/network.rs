@@ -114,6 +114,9 @@ fn attach(
     let answers = once(async move { leader.attach(Box::new(Admin::default()), inbound).await });
     let in_its_name = to_leader.downgrade();
     let answers = answers.try_flatten().map_ok(move |mut frame| {
+        for dropped in frame.invalidations.iter().filter(|it| it.untracked) {
+            tracing::info!(ino = dropped.ino, "a mount is told of an untracked inode");
+        }
         let forged = forger.lock().answered(&mut frame);
         if let Some((forged, to_leader)) = forged.zip(in_its_name.upgrade()) {
             // The leader has hung up.

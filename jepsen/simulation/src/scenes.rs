@@ -19,6 +19,7 @@ mod staged;
 mod terms;
 mod tree_changes;
 mod trees;
+mod vanishing;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -149,6 +150,15 @@ pub(crate) enum Scene {
     FencedClose,
     /// Two or three mounts create files in one directory, look for each other's, and rename or remove a few. The leader may change.
     SharedCreates,
+    /// Idle clients die or are partitioned, while the leader keeps changing and two mounts work.
+    IdleClientsVanish,
+    /// The same, but they have caches, locks, unlinked files or delegations, which others want.
+    HoldersVanish,
+    /// Like `idle-clients-vanish`, but files that are older than the leader must be freed promptly
+    /// too. heliofs does not achieve that.
+    StrictFrees,
+    /// A mount with a lock and unflushed files is evicted. It may be partitioned.
+    Evicted,
 }
 
 impl Scene {
@@ -229,6 +239,10 @@ impl Scene {
             Self::FenceLapses => terms::fence_lapses(&cluster, &a, &b).await,
             Self::FencedClose => terms::fenced_close(&cluster, &a, &b).await,
             Self::SharedCreates => shared::shared_creates(&cluster, &a, &b).await,
+            Self::IdleClientsVanish | Self::HoldersVanish | Self::StrictFrees => {
+                vanishing::play(&cluster, &a, &b, self).await
+            }
+            Self::Evicted => vanishing::evicted(&cluster, &a, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));

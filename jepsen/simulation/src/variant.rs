@@ -80,6 +80,10 @@ pub(crate) enum Variant {
     Uncounted,
     /// A mount ignores the fence lease.
     Unfenced,
+    /// A new leader makes everybody wait several seconds for a client that does not return.
+    LongGrace,
+    /// Sessions do not expire.
+    NoExpiry,
 }
 
 impl Variant {

@@ -59,6 +59,26 @@ fn schedules_break_no_promise_on_an_encrypted_volume() {
 }
 
 #[test]
+fn schedules_break_no_promise_when_the_leader_tracks_few_inodes() {
+    for (scene, max) in [(&[][..], "2"), (&[], "6"), (&["--scene", "long-open"], "2")] {
+        let few = ["--tracked-inodes", max, "--seeds", &seeds(300)];
+        let (is_valid, said) = simulate(&[&few[..], scene].concat());
+        assert!(is_valid, "{max} inodes, {scene:?}: {said}");
+    }
+    let overflows = |seed: u32| {
+        let traced = [
+            "--tracked-inodes",
+            "2",
+            "--trace",
+            "--seed",
+            &seed.to_string(),
+        ];
+        simulate(&traced).1.contains("an untracked inode")
+    };
+    assert!((1..=20).any(overflows));
+}
+
+#[test]
 fn each_rule_that_is_broken_on_purpose_is_noticed() {
     for (variant, scene, by) in [
         ("no-recall", None, ""),
@@ -103,6 +123,10 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("shared-fate", Some("rejected-name"), "closes"),
         ("hollow-sync", Some("crash-after-sync"), "closes"),
         ("uncounted", Some("rejected-data"), "losses"),
+        ("long-grace", Some("idle-clients-vanish"), "bystanders"),
+        ("no-expiry", Some("idle-clients-vanish"), "expiry"),
+        ("hasty-lock", Some("holders-vanish"), "locks"),
+        ("hasty-leader", Some("holders-vanish"), ""),
     ] {
         let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
         let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
@@ -162,6 +186,21 @@ fn reads_under_a_lease_need_no_leader_and_miss_nothing_that_others_have_seen() {
 #[test]
 fn a_file_that_is_open_under_a_read_lease_outlives_its_name() {
     holds("leased-open", 200);
+}
+
+#[test]
+fn idle_clients_that_vanish_delay_nobody_and_expire_under_changing_leaders() {
+    holds("idle-clients-vanish", 200);
+}
+
+#[test]
+fn a_dead_client_costs_only_what_it_held_and_a_slow_one_keeps_it() {
+    holds("holders-vanish", 300);
+}
+
+#[test]
+fn an_evicted_client_loses_its_lock_and_keeps_its_other_closed_files() {
+    holds("evicted", 200);
 }
 
 #[test]
