@@ -44,6 +44,9 @@ struct Cli {
     /// two.
     #[arg(long, global = true, value_name = "PROGRAM")]
     other: Option<PathBuf>,
+    /// The build that all mounts run, such as an earlier release [default: the one to test].
+    #[arg(long, global = true, value_name = "PROGRAM")]
+    mounts: Option<PathBuf>,
     /// Which features of heliofs are enabled [default: basic].
     #[arg(long, global = true)]
     profile: Option<Profile>,
@@ -83,7 +86,8 @@ struct Choice {
     workload: Vec<String>,
     /// The faults to inject. In one run the nemeses take turns; `combined` has two at once. The
     /// default for the basic profile is every fault except `upgrade` (disk faults only for root).
-    /// For other profiles it is the operator actions and `combined`.
+    /// For other profiles it is the operator actions, `hand-off`, `crash-mount`, `vanish` and
+    /// `combined`.
     #[arg(long, value_delimiter = ',')]
     nemesis: Vec<String>,
     /// The seed that determines the faults, their timing and the operations.
@@ -115,7 +119,7 @@ fn by_default(profile: Profile) -> Vec<String> {
                 && (is_root() || it.needs != Needs::Disks)
         }
         Profile::Production | Profile::Random => {
-            it.is_operator() || ["hand-off", "crash-mount", "combined"].contains(&it.name)
+            it.is_operator() || ["hand-off", "crash-mount", "vanish", "combined"].contains(&it.name)
         }
     });
     possible.map(|it| it.name.to_owned()).collect()
@@ -222,6 +226,7 @@ fn verdict(cli: Cli) -> anyhow::Result<Verdict> {
             None => std::env::current_exe()?.with_file_name(HELIOFS),
         },
         other: cli.other,
+        mounts: cli.mounts,
     };
     let once = |name: &str, plan: Plan| -> anyhow::Result<Vec<Outcome>> {
         let plan = possible(plan, &builds)?;

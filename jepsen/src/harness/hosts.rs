@@ -14,7 +14,7 @@ pub(crate) const PROXIES: usize = 3;
 /// See the module.
 pub(crate) struct Hosts {
     pub(crate) nodes: Lan,
-    /// Mounts, proxies and the gateway, in this order.
+    /// Mounts, proxies, the gateway and the spot machine, in this order.
     pub(crate) clients: Lan,
     /// The S3 server, which belongs to no region.
     bucket: Lan,
@@ -26,7 +26,7 @@ impl Hosts {
         fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("the namespace is ours");
         Self {
             nodes: Lan::routed(nodes),
-            clients: Lan::routed(MOUNTS + PROXIES + 1),
+            clients: Lan::routed(MOUNTS + PROXIES + 2),
             bucket: Lan::routed(1),
         }
     }
@@ -52,6 +52,11 @@ impl Hosts {
 
     pub(crate) fn gateway(&self) -> Host<'_> {
         self.clients.host(MOUNTS + PROXIES)
+    }
+
+    /// Runs the mounts that vanish.
+    pub(crate) fn spot(&self) -> Host<'_> {
+        self.clients.host(MOUNTS + PROXIES + 1)
     }
 
     pub(crate) fn bucket(&self) -> Host<'_> {

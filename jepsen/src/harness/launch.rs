@@ -38,6 +38,7 @@ wait $!
 pub(crate) struct Builds {
     pub(crate) usual: PathBuf,
     pub(crate) other: Option<PathBuf>,
+    pub(crate) mounts: Option<PathBuf>,
 }
 
 /// Whether a run tells its faults on the terminal, or in its folder.

@@ -13,6 +13,7 @@ mod nodes;
 mod operator;
 mod outage;
 mod region;
+mod vanishing;
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -71,6 +72,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Nemesis> {
         failpoints::ALL,
         compaction::ALL,
         clients::ALL,
+        vanishing::ALL,
         outage::ALL,
         region::ALL,
         disaster::ALL,

@@ -16,6 +16,9 @@ const USUAL: &str = "usual";
 /// Another build, if there is one.
 const OTHER: &str = "other";
 
+/// The build of all mounts, if it is not the usual one.
+const MOUNTS: &str = "mounts";
+
 /// Preloaded into nodes.
 const LIBRARY: &str = concat!(include_str!("clock.c"), include_str!("failpoint.c"));
 
@@ -27,6 +30,8 @@ if [ "$1" = meta ]; then
     # Or no node could go back to the other build.
     [ ! -e "$here/other" ] || export HELIOFS_KEEP_CORE_LEVEL=true
     export HELIOFS_CLOCK="$here/clock-$3" HELIOFS_FAILPOINT="$here/failpoint" LD_PRELOAD="$here/nodes.so${LD_PRELOAD:+:$LD_PRELOAD}"
+elif [ "$1" = mount ] && [ -e "$here/mounts" ]; then
+    program=mounts
 fi
 exec "$here/$program" "$@"
 "#;
@@ -48,7 +53,11 @@ impl Programs {
     pub(crate) fn make(scratch: &Path, builds: &Builds) -> anyhow::Result<PathBuf> {
         let Self(folder) = Self::below(scratch);
         fs::create_dir_all(&folder)?;
-        let given = [(USUAL, Some(&builds.usual)), (OTHER, builds.other.as_ref())];
+        let given = [
+            (USUAL, Some(&builds.usual)),
+            (OTHER, builds.other.as_ref()),
+            (MOUNTS, builds.mounts.as_ref()),
+        ];
         for (name, program) in given {
             if let Some(program) = program {
                 let program = program.canonicalize().with_context(|| {

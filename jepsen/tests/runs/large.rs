@@ -89,6 +89,15 @@ fn mounts_are_upgraded_and_crash_with_every_feature_enabled() {
     assert!(told.contains(": 6 faults"), "{told}");
 }
 
+#[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
+fn mounts_vanish_with_every_feature_enabled() {
+    let words = "--profile production run --nemesis vanish --workload stream,counter,checkpoints \
+                 --time 1 --seed 2";
+    let directory = TempDir::new().unwrap();
+    ends_with(0, &mut jepsen(&directory, &paced(words, 1000, 300)));
+}
+
 /// Without pauses, a crash often finds a file that is closed and about to be opened again.
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
