@@ -117,7 +117,7 @@ pub(crate) enum Command {
     Rmr(commands::rmr::Options),
     /// Copy a file or directory tree without copying its data.
     Clone(commands::clone::Options),
-    /// Prefetch files into a mount's caches.
+    /// Prefetch files into the cache of a mount or a proxy group, check it, or evict them.
     Warmup(commands::warmup::Options),
     /// Show the disk usage of directories and their largest entries.
     Summary(commands::summary::Options),

@@ -79,7 +79,7 @@ pub use bytes::Bytes;
 pub use heliofs_vfs::AtimePolicy;
 pub use meta_client::Token;
 
-pub use crate::config::{Config, Key, MirrorRead, Proxies};
+pub use crate::config::{Config, Key, MirrorRead, Proxies, ReadFrom};
 pub use crate::dir::{DirEntry, ReadDir};
 pub use crate::error::{Error, ErrorKind, Result};
 pub use crate::file::replacement::Replacement;

@@ -4,5 +4,6 @@
 mod copying;
 mod deployment;
 mod promotion;
+mod read_from;
 mod readiness;
 mod settings;
