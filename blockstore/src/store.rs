@@ -14,6 +14,8 @@
 //! - `sweep`: read-ahead into the disk tier, for shuffled reads
 //! - `scans`: how far a fetch reaches
 //! - [`nearby`]: caches in front of the bucket
+//! - `replica`: a nearby copy of the bucket, which is only read
+//! - `warmup`: filling, checking and emptying caches on request
 //! - `second`: another region's bucket, for what the own one lacks
 //! - `flights`: what is being fetched, so that nobody fetches it twice
 
@@ -30,11 +32,14 @@ mod local;
 pub mod nearby;
 pub mod options;
 mod prefetch;
+mod replica;
 mod responses;
 mod scans;
 mod second;
 mod stored;
 mod sweep;
+#[doc(hidden)]
+pub mod warmup;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -89,7 +89,8 @@ enum Job {
         origin: PageIdentity,
         raw: Vec<Bytes>,
     },
-    Forget(SegmentId),
+    /// One frame of the segment, or all of them.
+    Forget(SegmentId, Option<FrameNumber>),
     Flush(tokio::sync::oneshot::Sender<()>),
 }
 
@@ -285,7 +286,40 @@ impl DiskTier {
 
     /// Removes what is cached of a deleted segment.
     pub fn forget(&self, segment: SegmentId) {
-        self.send(Job::Forget(segment));
+        self.send(Job::Forget(segment, None));
+    }
+
+    /// Removes what is cached of a frame.
+    pub(crate) fn forget_frame(&self, segment: SegmentId, frame: FrameNumber) {
+        self.send(Job::Forget(segment, Some(frame)));
+    }
+
+    /// Queues a run however long the queue is. The caller bounds it by waiting for [`Self::flush`].
+    pub(crate) fn insert_always(&self, key: RunKey, origin: PageIdentity, raw: Vec<Bytes>) {
+        self.inner
+            .pending_bytes
+            .fetch_add(length_of(&raw), Ordering::Relaxed);
+        self.send(Job::Write { key, origin, raw });
+    }
+
+    /// Whether all of `pages` are in files that nobody has removed. Blocks on the disk.
+    pub(crate) fn has_files(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+    ) -> bool {
+        let exists = |(key, _): &(RunKey, Range<u32>)| key.path(&self.inner.directory).exists();
+        self.parts(segment, frame, pages)
+            .is_some_and(|parts| parts.iter().all(exists))
+    }
+
+    /// Counts as a use of everything that is cached of a frame.
+    pub(crate) fn protect(&self, segment: SegmentId, frame: FrameNumber) {
+        let mut index = self.inner.index.lock();
+        for key in index.runs_of(segment, Some(frame)) {
+            index.files.get(&key);
+        }
     }
 
     /// Waits until everything handed over before is written.
@@ -338,6 +372,21 @@ impl Index {
             first,
             count,
         })
+    }
+
+    /// The runs of one frame of a segment, or of all its frames.
+    fn runs_of(&self, segment: SegmentId, frame: Option<FrameNumber>) -> Vec<RunKey> {
+        let from = (frame.unwrap_or(FrameNumber(0)), 0);
+        let to = (frame.unwrap_or(FrameNumber(u32::MAX)), u32::MAX);
+        let runs = self.runs.get(&segment).into_iter();
+        runs.flat_map(|runs| runs.range(from..=to))
+            .map(|(&(frame, first), &count)| RunKey {
+                segment,
+                frame,
+                first,
+                count,
+            })
+            .collect()
     }
 
     fn find(&mut self, segment: SegmentId, frame: FrameNumber, page: u32) -> Option<RunKey> {
@@ -414,21 +463,9 @@ impl Inner {
                     self.pending_bytes
                         .fetch_sub(length_of(&raw), Ordering::Relaxed);
                 }
-                Job::Forget(segment) => {
-                    let runs = self
-                        .index
-                        .lock()
-                        .runs
-                        .get(&segment)
-                        .cloned()
-                        .unwrap_or_default();
-                    for ((frame, first), count) in runs {
-                        let key = RunKey {
-                            segment,
-                            frame,
-                            first,
-                            count,
-                        };
+                Job::Forget(segment, frame) => {
+                    let runs = self.index.lock().runs_of(segment, frame);
+                    for key in runs {
                         self.drop_run(&key);
                         self.remove_file(&key);
                     }

@@ -43,7 +43,7 @@ impl Disks {
     }
 
     /// The disk of a segment. A disk more or less moves one in so many segments: rendezvous hashing.
-    fn of(&self, segment: SegmentId) -> &DiskTier {
+    pub(crate) fn of(&self, segment: SegmentId) -> &DiskTier {
         let weight = |at: &usize| mix(segment.0 ^ mix(*at as u64 + 1));
         let best = (0..self.0.len()).max_by_key(weight).unwrap_or(0);
         &self.0[best]

@@ -105,6 +105,12 @@ impl MemoryTier {
         self.trim(shard, before);
     }
 
+    pub(crate) fn remove(&self, key: &PageKey) {
+        if let Some(page) = self.shard(key).lock().pages.remove(key) {
+            self.gauge.sub(cost(&page) as i64);
+        }
+    }
+
     /// Evicts what exceeds the budget of a shard that the gauge counts with `before` bytes.
     fn trim(&self, shard: &mut Shard, before: u64) {
         while shard.pages.bytes() > shard.bytes_max

@@ -90,8 +90,19 @@ impl Bucket {
         volume_name: &str,
         options: &StoreOptions,
     ) -> Result<Self, StoreError> {
+        Self::open_as("second bucket", config, volume_name, options)
+    }
+
+    /// As [`Bucket::open`], with `role` after the volume's name in the label of its metrics.
+    #[doc(hidden)]
+    pub fn open_as(
+        role: &str,
+        config: &StorageConfig,
+        volume_name: &str,
+        options: &StoreOptions,
+    ) -> Result<Self, StoreError> {
         let reach = Reach::new(clients(config, options)?, volume_name, options)?;
-        let counted_as = format!("{volume_name} (second bucket)");
+        let counted_as = format!("{volume_name} ({role})");
         let metrics = Arc::new(Metrics::new(&counted_as, options.registry.as_ref()));
         Ok(Self::new(reach, &config.uuid, metrics))
     }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use lru::LruCache;
@@ -18,6 +19,7 @@ use super::flights::{Flight, Flights, Landing, Run};
 use super::heads::{Head, Heads};
 use super::nearby::{Nearby, Origin};
 use super::prefetch::Prefetcher;
+use super::replica::Replica;
 use super::responses::Responses;
 use super::scans::Scans;
 use super::second::Second;
@@ -65,6 +67,8 @@ pub(super) struct Shared {
     pub(super) bucket: Bucket,
     /// Asked before the buckets.
     pub(super) nearby: Option<Arc<dyn Nearby>>,
+    /// Asked after `nearby`, and before the buckets.
+    pub(super) replica: ArcSwapOption<Replica>,
     /// See [`StoreOptions::deadline`].
     pub(super) deadline: std::time::Duration,
     /// Where objects are that the bucket lacks.
@@ -127,6 +131,7 @@ impl Shared {
             encoder,
             bucket,
             nearby: options.nearby.clone(),
+            replica: ArcSwapOption::empty(),
             deadline: options.deadline,
             second,
             volume,

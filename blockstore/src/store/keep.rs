@@ -253,6 +253,11 @@ impl Shared {
         raw: Vec<Bytes>,
         is_read_ahead: bool,
     ) {
+        if super::warmup::is_filling() {
+            disk.of(key.segment).insert_always(key, origin, raw);
+            self.share_memory();
+            return;
+        }
         let share = |memory: &MemoryTier| (memory.bytes_max() / 4).max(DISK_QUEUE_BYTES_MIN);
         let bytes: u64 = raw.iter().map(|chunk| chunk.len() as u64).sum();
         let share = self.memory.as_ref().map_or(u64::MAX, share);

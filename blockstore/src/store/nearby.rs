@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use heliofs_proto::ids::SegmentId;
 
 use super::fetch::Shared;
+use super::warmup::Action;
 use crate::object::Bucket;
 use crate::{Kind, StoreError};
 
@@ -77,6 +78,7 @@ pub enum Dirty {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Origin {
     Near(u64),
+    Replica,
     Own,
     Second,
 }
@@ -113,6 +115,13 @@ pub trait Nearby: Debug + Send + Sync {
         part: &'a Part,
         attempt: u32,
     ) -> BoxFuture<'a, Dirty>;
+
+    /// Applies `action` to a whole segment. Returns whether all of it is cached afterwards, or why
+    /// that is unknown.
+    #[doc(hidden)]
+    fn warm(&self, _segment: SegmentId, _action: Action) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(async { Err("these caches do not support a warm-up".to_owned()) })
+    }
 }
 
 impl Shared {
@@ -124,23 +133,39 @@ impl Shared {
         part: Part,
         attempt: u32,
     ) -> Result<(Bytes, Origin), StoreError> {
-        let Some(nearby) = self.nearby.as_ref().filter(|nearby| nearby.is_there()) else {
-            return self.part_as_stored(segment, part, attempt).await;
-        };
+        let nearby = self.nearby.as_ref().filter(|nearby| nearby.is_there());
         if attempt > 0 {
-            return self.part_as_stored(segment, part, attempt - 1).await;
+            let first_was_near = nearby.is_some() || self.replica.load().is_some();
+            let attempt = attempt - u32::from(first_was_near);
+            return self.part_as_stored(segment, part, attempt).await;
         }
+        let Some(nearby) = nearby else {
+            return self.part_of_nearest_bucket(segment, part).await;
+        };
         let mut answer = None;
         let bucket = async {
-            let found = self.part_as_stored(segment, part.clone(), 0).await;
+            let found = self.part_of_nearest_bucket(segment, part.clone()).await;
             answer.insert(found).is_ok()
         };
         let near = nearby.get(segment, &part, Box::pin(bucket)).await;
         match (near, answer) {
             (Some(near), _) => Ok((near.bytes, Origin::Near(near.givers))),
             (None, Some(answer)) => answer,
-            (None, None) => self.part_as_stored(segment, part, 0).await,
+            (None, None) => self.part_of_nearest_bucket(segment, part).await,
         }
+    }
+
+    /// A part of an object from the replica if that has it, and otherwise from where it is durable.
+    async fn part_of_nearest_bucket(
+        &self,
+        segment: SegmentId,
+        part: Part,
+    ) -> Result<(Bytes, Origin), StoreError> {
+        let Some(replica) = self.replica.load_full() else {
+            return self.part_as_stored(segment, part, 0).await;
+        };
+        let stored = Box::pin(self.part_as_stored(segment, part.clone(), 0));
+        replica.get_or(segment, &part, stored).await
     }
 
     /// A part of an object from where it is durable: a bucket, or the caches that have yet to upload it.

@@ -218,17 +218,19 @@ fn both(own: StoreError, second: StoreError, elsewhere: bool) -> StoreError {
 }
 
 /// How the one that was asked first, and the other, answered; `None`: it was not waited for.
-type Answers = (
-    Option<Result<Bytes, StoreError>>,
-    Option<Result<Bytes, StoreError>>,
-);
+type Answers<T> = (Option<Result<T, StoreError>>, Option<Result<T, StoreError>>);
+
+/// See [`PATIENCE`].
+pub(super) fn patience(part: &Part) -> Duration {
+    PATIENCE + Duration::from_secs(part.length() >> 20)
+}
 
 /// Asks `first`; when it fails, or after `patience`, `then` too. Ends with the first good answer.
-async fn ask(
-    first: impl Future<Output = Result<Bytes, StoreError>>,
-    then: impl Future<Output = Result<Bytes, StoreError>>,
+pub(super) async fn ask<T>(
+    first: impl Future<Output = Result<T, StoreError>>,
+    then: impl Future<Output = Result<T, StoreError>>,
     patience: Duration,
-) -> Answers {
+) -> Answers<T> {
     tokio::pin!(first, then);
     match tokio::time::timeout(patience, &mut first).await {
         Ok(Ok(bytes)) => return (Some(Ok(bytes)), None),
@@ -263,7 +265,7 @@ impl Shared {
             return Ok((own().await?, Origin::Own));
         };
         let elsewhere = second.is_elsewhere(segment);
-        let patience = PATIENCE + Duration::from_secs(part.length() >> 20);
+        let patience = patience(&part);
         if elsewhere != (attempt % 2 == 1) {
             let (there, here) = ask(second.get(segment, &part), own(), patience).await;
             return match (there, here) {
@@ -299,6 +301,6 @@ impl Shared {
 }
 
 /// [`ask`] ends with an answer of one at least.
-fn nobody() -> StoreError {
+pub(super) fn nobody() -> StoreError {
     StoreError::Invalid("neither bucket was tried".to_owned())
 }

@@ -163,7 +163,7 @@ impl Shared {
             return Ok(Front::Untold);
         }
         let first = |bytes: u64| Part::Range(frame.start()..frame.start() + bytes);
-        let (mut bytes, _) = self.part(segment, first(FRONT_BYTES), 0).await?;
+        let (mut bytes, from) = self.part(segment, first(FRONT_BYTES), 0).await?;
         let Some((identity, codec, stored_bytes)) = peek(&bytes) else {
             return Ok(Front::Untold);
         };
@@ -177,6 +177,11 @@ impl Shared {
             return Ok(Front::Untold);
         }
         if codec.is_plain() {
+            // No checksum has covered this, and damage in a replica must not make the source's
+            // pages look corrupt.
+            if from == Origin::Replica {
+                return Ok(Front::Untold);
+            }
             return Ok(Front::Plain);
         }
         let whole = FrameHead::prelude_bytes(&bytes[PAGE_HEADER_BYTES..]);
@@ -372,7 +377,7 @@ impl Shared {
             Some(_) => 3,
             None => 2,
         };
-        buckets + u32::from(self.nearby.is_some())
+        buckets + u32::from(self.nearby.is_some() || self.replica.load().is_some())
     }
 
     /// Whether an answer verified says what the buckets hold.

@@ -7,7 +7,9 @@ mod codec;
 mod encoded_reads;
 mod inline;
 mod path;
+mod replica;
 mod second;
+mod warmup;
 
 use std::sync::Arc;
 

@@ -15,6 +15,8 @@
 
 #[doc(hidden)]
 pub mod location;
+#[doc(hidden)]
+pub mod warmup;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -11,7 +11,8 @@ use heliofs_cache::MemberName;
 use heliofs_proto::inline::{COMMAND_BYTES_MAX, FLUSH_BYTES_DEFAULT};
 use heliofs_proto::input::DURATION_MAX;
 use heliofs_vfs::AtimePolicy;
-use meta_client::Token;
+use meta_client::url::parse_list;
+use meta_client::{MetaUrl, Token};
 use zeroize::Zeroizing;
 
 use crate::error::{Error, ErrorKind, Result};
@@ -117,6 +118,9 @@ pub struct Config {
     pub follow_promotion: bool,
     /// Which state of a mirror the client reads.
     pub mirror_read: MirrorRead,
+    /// A nearby mirror whose replica bucket is read before the volume's own bucket. The client then
+    /// uses only proxies that [`Proxies::Members`] names.
+    pub read_from: Option<ReadFrom>,
     /// Whether this client takes part in garbage collection, compaction, and copying to a replica
     /// bucket, as mounts do. The default is `true`.
     pub background_jobs: bool,
@@ -162,6 +166,7 @@ impl Default for Config {
             proxies: Proxies::Nearest,
             follow_promotion: false,
             mirror_read: MirrorRead::Latest,
+            read_from: None,
             background_jobs: true,
             compact_interval: Duration::from_secs(60),
             sync_interval: Duration::from_secs(7 * 24 * 3600),
@@ -216,10 +221,18 @@ impl Config {
         }
         within("inline_max", self.inline_max, 0..=COMMAND_BYTES_MAX as u64)?;
         within("umask", self.umask, 0..=0o777)?;
-        for (field, given) in [
+        let buckets = [
             ("bucket", &self.bucket),
             ("source_bucket", &self.source_bucket),
-        ] {
+        ];
+        let mut replica = None;
+        if let Some(mirror) = &self.read_from {
+            mirror
+                .parse_url()
+                .map_err(|why| invalid("read_from", why))?;
+            replica = Some(("read_from", &mirror.bucket));
+        }
+        for (field, given) in buckets.into_iter().chain(replica) {
             if given.access_key.is_some() != given.secret_key.is_some() {
                 return Err(invalid(
                     field,
@@ -286,6 +299,45 @@ pub enum MirrorRead {
     Latest,
     /// The latest state whose objects are all in the replica bucket.
     Complete,
+}
+
+/// A mirror that supplies the address and the credentials of its replica bucket.
+///
+/// All metadata and all writes still go to the source, so consistency does not change. Data that the
+/// replica bucket lacks, has damaged or does not deliver in time is read from the source bucket.
+///
+/// Opening a volume fails with [`ErrorKind::Usage`] if this is a mirror of another volume, and also
+/// if the mirror rejects the token or lacks the volume. It succeeds if the mirror does not respond.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ReadFrom {
+    /// `helio://HOST[:PORT][,HOST[:PORT]…][/NAME]`. The default name is that of the opened volume.
+    pub url: String,
+    /// The mirror's access token, which may be read-only. The default is from [`Config::tokens`].
+    pub token: Option<Token>,
+    /// A PEM file with the mirror's certificate authorities. The default is [`Config::tls_ca`].
+    pub tls_ca: Option<PathBuf>,
+    /// Overrides how the replica bucket is reached.
+    pub bucket: BucketOverride,
+}
+
+impl ReadFrom {
+    /// The mirror at `url`, with the defaults.
+    pub fn new(url: impl Into<String>) -> Self {
+        Self {
+            url: url.into(),
+            token: None,
+            tls_ca: None,
+            bucket: BucketOverride::default(),
+        }
+    }
+
+    pub(crate) fn parse_url(&self) -> Result<MetaUrl, String> {
+        match &parse_list(&self.url).map_err(|error| error.to_string())?[..] {
+            [url] => Ok(url.clone()),
+            _ => Err("it names more than one cluster".to_owned()),
+        }
+    }
 }
 
 /// The passphrase or the private key that unlocks an encrypted volume.
@@ -359,6 +411,7 @@ mod tests {
             (it.segment_size, it.buffer_size) = (Some(16 << 20), 8 << 20)
         });
         check("inline_max", |it| it.inline_max = 257 << 10);
+        check("read_from", |it| it.read_from = Some(ReadFrom::new("east")));
         check("umask", |it| it.umask = 0o1000);
         check("bucket", |it| it.bucket.access_key = Some("half".into()));
         check("proxies", |it| {

@@ -1,132 +1,246 @@
-//! `heliofs warmup`: reads files through a mount, so that they lie in its caches.
+//! `heliofs warmup`: fills, checks or empties the cache of a mount or of its proxy group.
 
-use std::collections::HashSet;
-use std::fs::File;
-use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+mod files;
+mod mount;
 
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use blockstore::store::warmup::{Action, Tier};
 use clap::Args;
-use indicatif::ProgressBar;
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde_json::json;
 
-use crate::show::failure::{Failure, Outcome, While};
+use self::files::Listed;
+use crate::show::failure::{Failure, Outcome};
 use crate::show::units::show_size;
 use crate::show::{output, progress};
-use crate::target::mounts::local::{Links, Local};
+use crate::target::control::Warmed;
 
-/// Bytes per read: a segment's worth.
-const READ: usize = 4 << 20;
+/// Bytes per request, so that the threads share a large file.
+const PIECE_BYTES: u64 = 64 << 20;
 
-/// Files that could not be read which are named.
+/// How often data is fetched that keeps being written or moved.
+const ROUNDS_MAX: usize = 3;
+
+/// How many failed files, and how many incomplete ones, are named without `--json`.
 const SHOWN: usize = 10;
 
-/// What to read.
+/// Which files, and what to do with them.
 #[derive(Args)]
 pub(crate) struct Options {
     /// Files and directories on heliofs mounts.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Number of files to read in parallel.
+    /// Only report how much is cached. Exits with status 1 unless everything is.
+    #[arg(long, conflicts_with = "evict")]
+    check: bool,
+    /// Remove the files' data from the cache.
+    #[arg(long)]
+    evict: bool,
+    /// Use the cache of the mount's proxy group instead of the mount's own.
+    #[arg(long)]
+    proxies: bool,
+    /// Number of files, or parts of large files, to work on in parallel.
     #[arg(long, default_value_t = 16, value_name = "N")]
     threads: usize,
 }
 
+impl Options {
+    fn tier(&self) -> Tier {
+        if self.proxies {
+            Tier::Proxies
+        } else {
+            Tier::Local
+        }
+    }
+}
+
+/// A part of a file.
+struct Piece<'a> {
+    file: &'a Listed,
+    bytes: Range<u64>,
+    /// The result of the latest request, or `None` if there is none.
+    state: io::Result<Option<Warmed>>,
+    /// Whether the data has moved between the last two requests, and is not cached.
+    has_moved: bool,
+}
+
+impl<'a> Piece<'a> {
+    fn all_of(file: &'a Listed) -> impl Iterator<Item = Self> {
+        let starts = (0..file.length.max(1)).step_by(PIECE_BYTES as usize);
+        starts.map(move |start| Self {
+            file,
+            bytes: start..file.length.min(start + PIECE_BYTES),
+            state: Ok(None),
+            has_moved: false,
+        })
+    }
+
+    fn length(&self) -> u64 {
+        self.bytes.end - self.bytes.start
+    }
+
+    fn warmed(&self) -> Option<Warmed> {
+        *self.state.as_ref().ok()?
+    }
+
+    fn apply(&mut self, action: Action, tier: Tier) {
+        let (file, before) = (self.file, self.warmed());
+        self.state = file
+            .mount
+            .apply(&file.path, self.bytes.clone(), action, tier);
+        self.has_moved = before.zip(self.warmed()).is_some_and(|(before, now)| {
+            now.missing_bytes > 0 && now.placement != before.placement
+        });
+    }
+}
+
 pub(crate) fn run(options: &Options, json: bool) -> Outcome {
-    let mut files = Vec::new();
-    for path in &options.paths {
-        // Elsewhere there is no cache of ours to warm.
-        let local = Local::require(path, Links::Follow)?;
-        let mut path = local.top;
-        path.extend(local.present.iter().chain(&local.missing));
-        collect(&path, &mut files)?;
-    }
-    let bytes = files.iter().map(|(_, length)| length).sum();
-    let bar = progress::bar("warmup", bytes, true, json);
-    let work = Work {
-        files,
-        next: AtomicUsize::new(0),
-        bytes: AtomicU64::new(0),
-        failed: Mutex::default(),
-        bar,
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..options.threads.clamp(1, 256) {
-            scope.spawn(|| work.some());
+    let files = files::list(&options.paths)?;
+    let outdated = files.iter().find(|file| file.mount.is_outdated);
+    if let Some(file) = outdated {
+        let place = file.mount.note.mount_point.display();
+        let why = format!("the mount at {place} runs a release that cannot report what is cached");
+        if options.check || options.evict || options.proxies {
+            return Err(Failure::new(why).hint("run `heliofs upgrade` on it, or mount it again"));
         }
-    });
-    work.bar.finish_and_clear();
-    let (bytes, failed) = (work.bytes.into_inner(), work.failed.into_inner());
-    let files = work.files.len() - failed.len();
-    if json {
-        output::print_json(&json!({ "files": files, "bytes": bytes, "failed": failed }))?;
+        eprintln!("warning: {why}, so its files are only read");
+    }
+    let mut pieces: Vec<Piece<'_>> = files.iter().flat_map(Piece::all_of).collect();
+    if options.evict {
+        pass(pieces.iter_mut(), Action::Evict, options, json);
+    } else if options.check {
+        pass(pieces.iter_mut(), Action::Check, options, json);
     } else {
-        output::line(format_args!("read {files} files with {}", show_size(bytes)))?;
-        for failure in failed.iter().take(SHOWN) {
-            output::line(failure)?;
-        }
-    }
-    match failed.len() {
-        0 => Ok(()),
-        count => Err(Failure::new(format!("{count} files could not be read"))),
-    }
-}
-
-/// Regular files at and below a path with their lengths, each inode once; links are not followed.
-fn collect(path: &Path, files: &mut Vec<(PathBuf, u64)>) -> Outcome {
-    let mut seen = HashSet::new();
-    let mut open = vec![path.to_owned()];
-    while let Some(path) = open.pop() {
-        let doing = || format!("look at {}", path.display());
-        let stat = std::fs::symlink_metadata(&path).while_(doing())?;
-        if stat.is_dir() {
-            for entry in std::fs::read_dir(&path).while_(doing())? {
-                open.push(entry.while_(doing())?.path());
-            }
-        } else if stat.is_file() && seen.insert(stat.ino()) {
-            files.push((path, stat.len()));
-        }
-    }
-    Ok(())
-}
-
-struct Work {
-    files: Vec<(PathBuf, u64)>,
-    next: AtomicUsize,
-    bytes: AtomicU64,
-    failed: Mutex<Vec<String>>,
-    bar: ProgressBar,
-}
-
-impl Work {
-    fn some(&self) {
-        let mut buffer = vec![0; READ];
-        while let Some((path, _)) = self.files.get(self.next.fetch_add(1, Ordering::Relaxed)) {
-            if let Err(error) = self.file(path, &mut buffer) {
-                self.failed
-                    .lock()
-                    .push(format!("{}: {error}", path.display()));
-            }
-        }
-    }
-
-    fn file(&self, path: &Path, buffer: &mut [u8]) -> std::io::Result<()> {
-        let file = File::open(path)?;
-        let mut at = 0;
-        loop {
-            let read = file.read_at(buffer, at)?;
-            if read == 0 {
+        for round in 0..ROUNDS_MAX {
+            let due = pieces.iter_mut().filter(|it| round == 0 || it.has_moved);
+            pass(due, Action::Fill, options, json);
+            // Later files may have evicted earlier ones.
+            pass(pieces.iter_mut(), Action::Check, options, json);
+            if !pieces.iter().any(|it| it.has_moved) {
                 break;
             }
-            at += read as u64;
-            self.bytes.fetch_add(read as u64, Ordering::Relaxed);
-            self.bar.inc(read as u64);
         }
-        // The mount's caches are meant, not the kernel's, which has others to serve. It is only advice.
-        posix_fadvise(file.as_fd(), 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
-        Ok(())
+    }
+    let mut report = Report::of(&pieces);
+    if outdated.is_some() {
+        report.missing_bytes = None;
+    }
+    report.print(options, json)?;
+    report.outcome(options)
+}
+
+/// Applies `action` to those of `pieces` that have not failed.
+fn pass<'a, 'f: 'a>(
+    pieces: impl Iterator<Item = &'a mut Piece<'f>>,
+    action: Action,
+    options: &Options,
+    json: bool,
+) {
+    let pieces: Vec<_> = pieces.filter(|it| it.state.is_ok()).collect();
+    let label = match action {
+        Action::Fill => "warmup",
+        Action::Check => "check",
+        Action::Evict => "evict",
+    };
+    let bar = progress::bar(label, pieces.iter().map(|it| it.length()).sum(), true, json);
+    let queue = Mutex::new(pieces.into_iter());
+    let next = || queue.lock().next();
+    std::thread::scope(|scope| {
+        for _ in 0..options.threads.clamp(1, 256) {
+            scope.spawn(|| {
+                while let Some(piece) = next() {
+                    piece.apply(action, options.tier());
+                    bar.inc(piece.length());
+                }
+            });
+        }
+    });
+    bar.finish_and_clear();
+}
+
+/// The result, as `--json` shows it. The numbers leave out the files that failed.
+#[derive(Default, Serialize)]
+struct Report {
+    files: usize,
+    bytes: u64,
+    /// `None` if a mount cannot tell.
+    missing_bytes: Option<u64>,
+    /// The files that are not completely cached.
+    incomplete: Vec<String>,
+    failed: Vec<String>,
+}
+
+impl Report {
+    fn of(pieces: &[Piece<'_>]) -> Self {
+        let (mut report, mut missing_bytes) = (Self::default(), 0);
+        for pieces in pieces.chunk_by(|_, next| next.bytes.start > 0) {
+            let file = pieces[0].file;
+            if let Some(error) = pieces.iter().find_map(|it| it.state.as_ref().err()) {
+                report
+                    .failed
+                    .push(format!("{}: {error}", file.path.display()));
+                continue;
+            }
+            let warmed = pieces.iter().filter_map(Piece::warmed);
+            let missing: u64 = warmed.map(|it| it.missing_bytes).sum();
+            if missing > 0 {
+                report.incomplete.push(file.path.display().to_string());
+            }
+            report.files += 1;
+            report.bytes += file.length;
+            missing_bytes += missing;
+        }
+        report.missing_bytes = Some(missing_bytes);
+        report
+    }
+
+    fn print(&self, options: &Options, json: bool) -> Outcome {
+        if json {
+            return output::print_json(&json!(self));
+        }
+        let (files, bytes) = (self.files, show_size(self.bytes));
+        match self.missing_bytes {
+            _ if options.evict => output::line(format_args!("evicted {files} files with {bytes}"))?,
+            None => output::line(format_args!("read {files} files with {bytes}"))?,
+            Some(missing) => {
+                let cached = show_size(self.bytes.saturating_sub(missing));
+                output::line(format_args!(
+                    "{cached} of {bytes} in {files} files are cached"
+                ))?;
+                for path in self.incomplete.iter().take(SHOWN) {
+                    output::line(format_args!("{path}: not completely cached"))?;
+                }
+            }
+        }
+        self.failed.iter().take(SHOWN).try_for_each(output::line)
+    }
+
+    fn outcome(&self, options: &Options) -> Outcome {
+        if let Some(first) = self.failed.first() {
+            let count = self.failed.len();
+            return Err(
+                Failure::new(format!("{count} files failed, such as {first}")).hint(
+                    "fix the cause and run the command again; cached data is not downloaded twice",
+                ),
+            );
+        }
+        if options.evict || self.incomplete.is_empty() {
+            return Ok(());
+        }
+        let hint = match (options.check, options.tier()) {
+            (true, _) => "run the command without --check to fetch them",
+            (false, Tier::Local) => {
+                "they must fit into the mount's --cache-size, and leave its --free-space-ratio of the disk free"
+            }
+            (false, Tier::Proxies) => {
+                "they must fit into the proxies' --disk-quota; their logs show other causes"
+            }
+        };
+        let count = self.incomplete.len();
+        Err(Failure::new(format!("{count} files are not completely cached")).hint(hint))
     }
 }

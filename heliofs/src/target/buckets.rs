@@ -100,6 +100,14 @@ impl BucketAccess {
         })
     }
 
+    /// What is said here of the first bucket, without the environment.
+    pub(crate) fn into_first(self) -> BucketOverride {
+        let mut first = BucketOverride::default();
+        (first.url, first.access_key, first.secret_key) =
+            (self.bucket, self.access_key, self.secret_key);
+        first
+    }
+
     fn overrides(&self) -> (BucketOverride, BucketOverride) {
         let find = |bucket, access, secret, which: &str| {
             let mut found = BucketOverride::default();

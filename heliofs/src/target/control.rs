@@ -5,12 +5,15 @@
 use std::convert::Infallible;
 use std::fs::Permissions;
 use std::io::{self, BufRead, BufReader, Write};
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use blockstore::store::warmup::{Action, Tier};
 use fuse_client::Mounted;
+use fuse_client::fs::warmup;
 use futures::StreamExt;
 use heliofs_proto::ids::Ino;
 use nix::sys::socket::{getsockopt, sockopt};
@@ -37,6 +40,9 @@ const UPGRADED_WITHIN: Duration = Duration::from_secs(60);
 /// The time of an upgrade is cut to this, so that it can be added to a clock.
 const UPGRADE_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
+/// The mount has its own deadlines, but a download limit can make a warm-up very slow.
+const WARMED_WITHIN: Duration = Duration::from_secs(3600);
+
 /// What is asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -55,6 +61,22 @@ pub(crate) enum Question {
     Upgrade(UpgradeRequest),
     /// What has the mount lost, at or below this inode or anywhere? `clear` also forgets it.
     Losses { below: Option<u64>, clear: bool },
+    /// Fill, check or empty a cache for a part of a file.
+    Warmup {
+        inode: u64,
+        bytes: Range<u64>,
+        action: Action,
+        tier: Tier,
+    },
+    /// Does the mount know [`Question::Warmup`]? Any response means yes.
+    CanWarmUp,
+}
+
+/// See [`warmup::Warmed`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Warmed {
+    pub(crate) missing_bytes: u64,
+    pub(crate) placement: u64,
 }
 
 /// A file or directory that has lost acknowledged changes, as `heliofs losses --json` shows it.
@@ -128,6 +150,9 @@ pub(crate) struct Answer {
     /// To [`Question::Losses`], unless the cluster does not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) losses: Option<Vec<Loss>>,
+    /// To [`Question::Warmup`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) warmed: Option<Result<Warmed, String>>,
     /// To [`Question::Upgrade`]: one of these two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     upgraded: Option<Upgraded>,
@@ -268,7 +293,7 @@ async fn answer(
     let mut reader = tokio::io::BufReader::new((&mut stream).take(QUESTION_BYTES_MAX));
     reader.read_line(&mut line).await?;
     let (mut counted, mut root, mut root_inode) = (None, None, None);
-    let mut losses = None;
+    let (mut losses, mut warmed) = (None, None);
     let missing = match serde_json::from_str(&line)? {
         Question::Store {
             within_ms,
@@ -313,6 +338,20 @@ async fn answer(
             }
             Vec::new()
         }
+        Question::Warmup {
+            inode,
+            bytes,
+            action,
+            tier,
+        } => {
+            let applied = warmup::apply(mounted.fs(), inode, bytes, action, tier).await;
+            warmed = Some(applied.map(|it| Warmed {
+                missing_bytes: it.missing_bytes,
+                placement: it.placement,
+            }));
+            Vec::new()
+        }
+        Question::CanWarmUp => Vec::new(),
         Question::Upgrade(mut request) => {
             request.within_ms = request.within_ms.min(UPGRADE_MS_MAX);
             return control.upgrade(PendingUpgrade { request, stream }).await;
@@ -329,6 +368,7 @@ async fn answer(
         root,
         root_inode,
         losses,
+        warmed,
         ..Answer::default()
     };
     answer.write(&mut stream).await
@@ -345,6 +385,7 @@ pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
         Question::Store { within_ms, .. } => Duration::from_millis(*within_ms) + NAMED_WITHIN,
         Question::Root | Question::RootInode | Question::Losses { .. } => NAMED_WITHIN,
         Question::Upgrade(request) => Duration::from_millis(request.within_ms) + UPGRADED_WITHIN,
+        Question::Warmup { .. } | Question::CanWarmUp => WARMED_WITHIN,
         Question::GiveUp { .. } | Question::Counts => ANSWERED_WITHIN,
     };
     let mut stream = UnixStream::connect(note.socket())?;

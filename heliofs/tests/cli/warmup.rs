@@ -4,7 +4,7 @@ use crate::support;
 
 use std::fs;
 
-use support::{Cluster, Mount, S3};
+use support::{Cluster, Mount, S3, noise};
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -57,6 +57,50 @@ fn what_was_warmed_up_is_read_without_the_bucket() {
     cluster
         .run(&["warmup", &elsewhere])
         .failure(1, "not in a mount");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_warm_up_succeeds_only_if_the_disk_cache_has_all_of_the_data() {
+    support::always_upload();
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("warm", &[]);
+    let warmup = |mount: &Mount, flags: &[&str]| {
+        cluster.run(&[&["warmup", mount.path.to_str().unwrap()], flags].concat())
+    };
+    // The end of a large file bypasses the disk cache, but stays in the kernel's.
+    let (data, cache) = (noise(72 << 20, 1), cluster.directory.join("cache"));
+    let mount = Mount::with_cache(&cluster, "warm", Some(&cache), &["--no-bgjob"]);
+    fs::write(mount.join("checkpoint"), &data).unwrap();
+    fs::write(mount.join("empty"), "").unwrap();
+    let report = warmup(&mount, &["--json"]).success().json();
+    assert!(
+        report["files"] == 2 && report["missing_bytes"] == 0,
+        "{report}"
+    );
+    mount.unmount();
+
+    let flags = ["--no-bgjob", "--io-timeout", "2s"];
+    let mount = Mount::with_cache(&cluster, "warm", Some(&cache), &flags);
+    let (bucket, away) = (
+        cluster.directory.join("bucket/warm"),
+        cluster.directory.join("away"),
+    );
+    fs::rename(&bucket, &away).unwrap();
+    warmup(&mount, &["--check"]).success();
+    assert!(fs::read(mount.join("checkpoint")).unwrap() == data);
+    warmup(&mount, &["--evict"]).success();
+    let checked = warmup(&mount, &["--check", "--json"]);
+    assert_eq!(checked.code, 1);
+    assert_eq!(checked.json()["missing_bytes"], data.len());
+    warmup(&mount, &[]).failure(1, "1 files failed");
+    warmup(&mount, &["--proxies"]).failure(1, "no proxy group");
+    fs::rename(&away, &bucket).unwrap();
+
+    for size in ["32M", "0"] {
+        let small = Mount::of(&cluster, "warm", &["--cache-size", size]);
+        warmup(&small, &[]).failure(1, "not completely cached");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod metrics;
 mod nearest;
 pub mod pace;
 pub mod place;
+mod warmup;
 mod writeback;
 
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use blockstore::store::warmup::Action;
 use blockstore::{Dirty, Near, Nearby, Part};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -438,6 +440,10 @@ impl Nearby for OfVolume {
         attempt: u32,
     ) -> BoxFuture<'a, Dirty> {
         Box::pin(self.group.find_dirty(self.object(segment), part, attempt))
+    }
+
+    fn warm(&self, segment: SegmentId, action: Action) -> BoxFuture<'_, Result<bool, String>> {
+        Box::pin(warmup::apply(&self.group, self.object(segment), action))
     }
 
     fn is_there(&self) -> bool {

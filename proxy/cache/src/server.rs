@@ -15,6 +15,7 @@ mod shares;
 mod spool;
 mod uploader;
 mod volume;
+mod warmup;
 mod writeback;
 
 use std::collections::{BTreeMap, HashMap};
@@ -98,6 +99,7 @@ impl Drop for Landing {
     fn drop(&mut self) {
         self.flight.end(Ok(()));
         self.server.flights.lock().remove(&self.key);
+        self.flight.land();
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::store::warmup::{Action, Tier};
 use blockstore::{Bucket, FrameRange, SegmentStore, StoreOptions};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -296,4 +297,44 @@ async fn what_a_mount_writes_is_near_for_the_others() {
         assert!(refused.text().await.unwrap().contains(why));
     }
     assert_eq!(files(folder.path()).len(), 3);
+}
+
+#[tokio::test]
+async fn a_warm_up_fills_checks_and_empties_the_members_without_sending_data_to_the_client() {
+    let mut far = Far::new("warmup", 3).await;
+    let folder = tempfile::tempdir().unwrap();
+    let one = Member::start(&far, &folder.path().join("1")).await;
+    let other = Member::start(&far, &folder.path().join("2")).await;
+    // This object has three ranges.
+    let alone = far.store(&group(&[]).0);
+    let mut builder = alone.builder(SegmentId(9));
+    let frame = builder.add_frame(far.data.clone()).unwrap();
+    alone.put(builder.finish()).await.unwrap();
+    far.frames.push(FrameRange {
+        segment: SegmentId(9),
+        frame,
+        offset: 0,
+        length: 3 * DATA_BYTES,
+    });
+    let all = 6 * u64::from(DATA_BYTES);
+    let store = far.store(&group(&[&one.address, &other.address]).0);
+    let missing = |action| store.warm(far.frames.clone(), action, Tier::Proxies);
+    let fetched = || one.fetched_bytes() + other.fetched_bytes();
+
+    assert_eq!((missing(Action::Check).await.unwrap(), fetched()), (all, 0));
+    assert_eq!(missing(Action::Fill).await.unwrap(), 0);
+    assert_eq!(missing(Action::Check).await.unwrap(), 0);
+    assert_eq!(store.metrics().misses.get(), 0);
+    let filled = fetched();
+    assert!(filled >= all);
+    for frame in &far.frames {
+        store.read(*frame).await.unwrap();
+    }
+    assert_eq!(fetched(), filled);
+    missing(Action::Evict).await.unwrap();
+    assert_eq!(missing(Action::Check).await.unwrap(), all);
+
+    alone.delete(&[SegmentId(1)]).await;
+    let error = missing(Action::Fill).await.unwrap_err().to_string();
+    assert!(error.contains("404"), "{error}");
 }

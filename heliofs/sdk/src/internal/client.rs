@@ -4,6 +4,7 @@
 mod epochs;
 mod home;
 mod near;
+mod replica;
 mod volume_key;
 
 use std::path::PathBuf;
@@ -268,6 +269,9 @@ async fn open_buckets(
     if let Some(second) = &second {
         let bucket = blockstore::Bucket::open(second, prefix, &quick)?;
         copying::check_second(&bucket, &second.uuid).await?;
+    }
+    if let Some(mirror) = &home.mirror {
+        mirror.check(welcome).await?;
     }
     Opened::new(home, welcome, &storage, second.as_ref())
 }

@@ -57,7 +57,7 @@ impl Serving {
     ) -> Outcome<Attached> {
         let place = note.mount_point.to_string_lossy().into_owned();
         attach_as(
-            self.setup(),
+            self.setup(!worker.checks_buckets)?,
             regions::collect(regions),
             Role::Mount,
             place,
@@ -148,7 +148,7 @@ impl Serving {
 
     /// Opens the volume for a gateway. `place` is its address, for `heliofs status`.
     pub(crate) async fn open(&self, regions: RegionSet, place: String) -> Outcome<Client> {
-        let attached = attach(self.setup(), regions, Role::Gateway, place).await?;
+        let attached = attach(self.setup(false)?, regions, Role::Gateway, place).await?;
         let client = attached.start().await?;
         if let Some(listen) = self.settings.metrics {
             monitor(listen, &client).await?;

@@ -4,9 +4,11 @@ mod flags;
 
 use std::path::{Path, PathBuf};
 
+use heliofs_sdk::ReadFrom;
 use heliofs_sdk::internal::Setup;
 pub(crate) use heliofs_sdk::internal::mount_options::Scope;
 use heliofs_sdk::internal::mount_options::{Given, Settings};
+use meta_client::MetaUrl;
 
 pub(crate) use self::flags::mount_only_flags;
 use crate::directories::home;
@@ -14,6 +16,7 @@ use crate::show::failure::{Failure, Outcome, While};
 use crate::target::buckets::BucketAccess;
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
+use crate::target::saved;
 
 /// The options of a mount or a gateway.
 #[derive(Clone, Debug, Default)]
@@ -72,19 +75,51 @@ impl Serving {
         Ok(())
     }
 
-    /// The options as the plain values that the client takes.
-    pub(super) fn setup(&self) -> Setup {
+    /// The options as the plain values that the client takes. A mount that `is_recovering` from a
+    /// crash goes on without its mirror if the saved name is gone.
+    pub(super) fn setup(&self, is_recovering: bool) -> Outcome<Setup> {
         let mut config = self.settings.config.clone();
+        match self.settings.read_from.as_deref().map(resolve_mirror) {
+            Some(Err(failure)) if is_recovering => tracing::warn!(%failure, "ignoring --read-from"),
+            resolved => config.read_from = resolved.transpose()?,
+        }
         if config.cache_dirs.is_empty() {
             config.cache_dirs.push(default_cache_directory());
         }
-        Setup {
+        Ok(Setup {
             config,
             buckets: self.buckets.resolve(),
             key: self.passphrase.source(),
             deferral: self.settings.deferral,
-        }
+        })
     }
+}
+
+/// What the value of `--read-from` stands for. The token and the bucket options of the command and
+/// its environment are the source's, so they do not override those of a saved name.
+fn resolve_mirror(word: &str) -> Outcome<ReadFrom> {
+    if word.contains("://") {
+        return Ok(ReadFrom::new(word));
+    }
+    let invalid = |why: &str| {
+        Failure::usage(format!("--read-from: `{word}` {why}"))
+            .hint("name one mirror by its META-URL, or by a name saved with `heliofs auth`")
+    };
+    let saved = saved::find(word)?.ok_or_else(|| invalid("is not a saved name"))?;
+    let targets = Access::default().targets(word, None)?;
+    let [target] = &targets[..] else {
+        return Err(invalid("names more than one cluster"));
+    };
+    // The nodes may have changed since the name was saved.
+    let url = MetaUrl {
+        peers: target.cluster.peers(),
+        volume: Some(target.volume.clone()),
+    };
+    let mut mirror = ReadFrom::new(url.to_string());
+    mirror.token = Some(target.cluster.token());
+    mirror.tls_ca = saved.tls_ca;
+    mirror.bucket = saved.buckets.into_first();
+    Ok(mirror)
 }
 
 fn overlay<T: Clone>(flag: &mut Option<T>, option: &Option<T>) {

@@ -41,7 +41,7 @@ pub(super) enum Refused {
     Out,
 }
 
-fn broken(error: reqwest::Error) -> Refused {
+pub(super) fn broken(error: reqwest::Error) -> Refused {
     let error = error.without_url();
     let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
     Refused::Broken(format!("{error}{}", cause.unwrap_or_default()))
@@ -253,7 +253,7 @@ fn content_range(answer: &Response) -> Option<(Range<u64>, u64)> {
     Some((first.parse().ok()?..last.checked_add(1)?, all.parse().ok()?))
 }
 
-async fn unwilling(mut answer: Response) -> Refused {
+pub(super) async fn unwilling(mut answer: Response) -> Refused {
     let said = timeout(SILENT_MAX, answer.chunk()).await;
     let said = said.ok().and_then(Result::ok).flatten().unwrap_or_default();
     let said = String::from_utf8_lossy(&said[..said.len().min(200)]);

@@ -1,5 +1,5 @@
 //! HTTP: `GET /<volume>/<segment>` with `Range`, `PUT` with `Content-Range` for what was just stored, `DELETE` for what turned out to
-//! be wrong, the requests of [`crate::dirty`], `/metrics`, `/healthz`, `/ready`.
+//! be wrong, the requests of [`crate::dirty`] and [`crate::warmup`], `/metrics`, `/healthz`, `/ready`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use super::writeback::NotTaken;
 use super::{Server, Volume};
 use crate::dirty;
 use crate::ranges::{length_of, range_of, start_of};
+use crate::warmup::{CACHED, parse_query};
 
 /// Of an object that is handed over: the largest `--block-size`, with headers and footer.
 const OBJECT_BYTES_MAX: usize = 72 << 20;
@@ -104,6 +105,21 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
                 .await
                 .unwrap_or_else(|error| failed(&error))
         }
+        Method::POST if head.uri.query().is_some() => {
+            let Some((action, range)) = head.uri.query().and_then(parse_query) else {
+                return refuse(
+                    StatusCode::BAD_REQUEST,
+                    "the query must be fill=RANGE, check=RANGE or evict=RANGE",
+                );
+            };
+            match super::warmup::apply(server, &volume, segment, range, action).await {
+                Ok(Some(object_bytes)) => {
+                    (StatusCode::NO_CONTENT, [(CACHED, object_bytes.to_string())]).into_response()
+                }
+                Ok(None) => StatusCode::NO_CONTENT.into_response(),
+                Err(error) => failed(&error),
+            }
+        }
         Method::DELETE => {
             server.forget(&volume, segment).await;
             StatusCode::NO_CONTENT.into_response()
@@ -124,7 +140,7 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
             .unwrap_or_else(|error| failed(&error)),
         _ => refuse(
             StatusCode::METHOD_NOT_ALLOWED,
-            "only GET, PUT and DELETE are supported",
+            "only GET, PUT, DELETE and a POST with a query are supported",
         ),
     }
 }

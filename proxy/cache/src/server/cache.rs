@@ -211,6 +211,11 @@ impl Cache {
         self.index.lock().of(key).contains(key)
     }
 
+    /// Counts as a repeated use of a range.
+    pub(super) fn protect(&self, key: &Key) {
+        self.index.lock().of(key).get(key);
+    }
+
     /// The file of a range, and the length of its object. Blocks on the disk.
     pub(super) fn find(&self, key: &Key) -> Option<(File, u64)> {
         let entry = {

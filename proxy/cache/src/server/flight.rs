@@ -14,6 +14,7 @@ struct Arriving {
     object_bytes: Option<u64>,
     pieces: Vec<Bytes>,
     ended: Option<Result<(), StoreError>>,
+    has_landed: bool,
 }
 
 impl Flight {
@@ -39,6 +40,19 @@ impl Flight {
         self.0.send_modify(|arriving| {
             arriving.ended.get_or_insert(outcome);
         });
+    }
+
+    /// The cache has taken the range, or will not take it.
+    pub(super) fn land(&self) {
+        self.0.send_modify(|arriving| arriving.has_landed = true);
+    }
+
+    /// Waits for [`Self::land`], and returns the outcome of the fetch.
+    pub(super) async fn landed(&self) -> Result<(), StoreError> {
+        let mut heard = self.0.subscribe();
+        let landed = heard.wait_for(|arriving| arriving.has_landed).await;
+        let landed = landed.expect("the flight owns the sender");
+        landed.ended.clone().unwrap_or(Ok(()))
     }
 
     /// Waits until `look` finds what it looks for, or nothing more comes.

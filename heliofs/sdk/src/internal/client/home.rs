@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::near::Location;
+use super::replica::{Follower, Mirror};
 use super::volume_key::{Unlocked, UnlockedKey};
 use super::{Setup, encode_metrics, epochs, near};
 use crate::config::Config;
@@ -51,6 +52,7 @@ pub(super) struct Opened {
     welcome: Arc<Welcome>,
     /// How the buckets are reached from here.
     reached: readdress::Buckets,
+    replica: Option<Follower>,
     probe: Option<Arc<Probe>>,
 }
 
@@ -86,6 +88,7 @@ impl Opened {
             _ => None,
         };
         let (prefix, volume) = (&welcome.prefix, VolumeId(welcome.volume_id));
+        let mirror = home.mirror.clone().map(|mirror| (mirror, options.clone()));
         let (store, news) = match second {
             None => (SegmentStore::open(storage, prefix, volume, options)?, None),
             Some(second) => {
@@ -104,6 +107,8 @@ impl Opened {
         Ok(Self {
             probe: probe.transpose()?.map(|own| Probe::new(own, None, written)),
             reached: (storage.clone(), second.cloned()),
+            replica: mirror
+                .map(|(mirror, options)| Follower::new(mirror, &store, options, welcome)),
             store,
             news,
             copies,
@@ -146,6 +151,8 @@ pub(super) struct Home {
     registry: Registry,
     /// Proxies that are asked before the bucket, wherever that is.
     pub(super) group: Arc<Group>,
+    /// See [`Config::read_from`].
+    pub(super) mirror: Option<Arc<Mirror>>,
     /// `None`: nothing is cached on disk.
     cache_free: Option<CacheFree>,
     now: Mutex<Now>,
@@ -221,6 +228,7 @@ impl Home {
         let directories = Some(config.disk_cache().to_vec()).filter(|all| !all.is_empty());
         Ok(Arc::new(Self {
             cache_free: directories.map(|all| CacheFree::new(all, &registry, &volume)),
+            mirror: Mirror::of(&config, &location.regions)?,
             group: config.group(&location, &registry, &stop)?,
             access: setup.buckets.for_one_volume(),
             key: setup.key,
@@ -296,8 +304,11 @@ impl Home {
             opened.reaches(),
             opened.welcome.clone(),
             opened.reached.clone(),
-            stop,
+            stop.clone(),
         ));
+        if let Some(replica) = opened.replica {
+            tokio::spawn(stop.run_until_cancelled_owned(replica.run()));
+        }
         let Some(news) = opened.news else { return };
         if opened.welcome.read_only && opened.welcome.mirror && self.config.background_jobs {
             tracing::warn!(

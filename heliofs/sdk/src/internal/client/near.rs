@@ -87,6 +87,9 @@ impl Config {
         let members = self.proxies.members()?;
         if self.proxies == Proxies::Off {
             group.explain("--no-proxy-group");
+        } else if members.is_empty() && self.read_from.is_some() {
+            // Even the nearest of the source's groups may be in its region, or read its bucket.
+            group.explain("--read-from");
         } else if members.is_empty() {
             let follow = follow(Arc::clone(location), Arc::clone(&group));
             tokio::spawn(stop.clone().run_until_cancelled_owned(follow));

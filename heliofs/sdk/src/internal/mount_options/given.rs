@@ -29,6 +29,8 @@ pub struct Settings {
     pub encrypt_key: Option<PathBuf>,
     pub bucket: Option<String>,
     pub access_key: Option<String>,
+    /// A META-URL or a saved name, which the command resolves.
+    pub read_from: Option<String>,
     pub bucket2: Option<String>,
     pub access_key2: Option<String>,
     pub bucket_ca: Option<PathBuf>,
@@ -121,6 +123,10 @@ impl Given {
         for (option, value) in self.values() {
             let applied = option.apply(&mut settings, value);
             applied.map_err(|why| Error::usage(format!("--{}: {why}", option.name)))?;
+        }
+        if settings.at.is_some() && settings.read_from.is_some() {
+            return Err(Error::usage("--read-from does not work with --at")
+                .hint("leave it out; a backup is read from its own bucket"));
         }
         let config = &settings.config;
         if config

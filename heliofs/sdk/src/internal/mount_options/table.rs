@@ -193,6 +193,14 @@ const MIRROR: &[Definition] = &[
         .help("Follow promotions without a remount: become writable when this mirror is promoted, \
                and move to the new source when this cluster hands the volume over. The token must \
                be valid in both clusters"),
+    value("read-from", "MIRROR", |to, it| {
+        to.read_from = (!it.is_empty()).then(|| it.to_owned());
+        Ok(())
+    })
+        .help("Read file data from the replica bucket of this nearby mirror, and fall back to the \
+               source bucket. Metadata and writes still go to the source. Give a META-URL, or a \
+               name saved with `heliofs auth` if the mirror has its own token or CA. Proxies are \
+               then used only with --proxy-group. An empty value turns it off"),
     value("mirror-read", "STATE", |to, it| set(&mut to.config.mirror_read, mirror_read(it)))
         .by_default("latest").choices(&["latest", "complete"]).for_pods()
         .help("At a mirror with a replica bucket: show the latest state, which may need objects \
