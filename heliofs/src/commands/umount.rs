@@ -31,8 +31,9 @@ pub(crate) struct Options {
     #[arg(short, long)]
     lazy: bool,
     /// Require all data to be in the bucket. Otherwise a mount with --writeback leaves data that it
-    /// cannot upload on local disk for the next mount.
-    #[arg(long, conflicts_with_all = ["force", "lazy"])]
+    /// cannot upload on local disk for the next mount. With --force, the mount is flushed first and
+    /// then taken from the programs that still use it, and no data is discarded.
+    #[arg(long, conflicts_with = "lazy")]
     flush: bool,
     /// How long to try to flush all data; if that fails, the volume stays mounted. The same time is
     /// then allowed for the mount's process to exit.
@@ -89,9 +90,10 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
         ))
         .hint("unmount it as the user who mounted it"));
     }
+    let may_discard = options.force && !options.flush;
     let mut markers = Vec::new();
     for note in &notes {
-        let goes_at_once = options.force || options.lazy || !is_mounted || !is_served;
+        let goes_at_once = may_discard || options.lazy || !is_mounted || !is_served;
         if !goes_at_once && !store(note, options, json)? || options.flush {
             markers.push(Marker::leave(note)?);
         }
@@ -99,7 +101,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     if is_mounted || notes.is_empty() {
         unmount(&mount_point, options)?;
     }
-    if options.force {
+    if may_discard {
         for note in &notes {
             give_up(note)?;
         }
