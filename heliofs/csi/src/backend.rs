@@ -8,11 +8,11 @@ use heliofs_admin::volume::lookup;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1::{self, Attr, FileKind, command::Op};
 use heliofs_sdk::internal::{Connected, Target, cluster_options, token_for_each, units};
-use meta_client::{ClientError, Cluster, Session, Token};
+use meta_client::{ClientError, Cluster, Session};
 use tempfile::NamedTempFile;
 use tonic::Status;
 
-use crate::credentials::{CA, Credentials, TOKEN};
+use crate::credentials::{CA, Credentials};
 use crate::status::{Outcome, internal, status};
 use crate::volume_id::VolumeId;
 
@@ -28,10 +28,7 @@ impl Backend {
     /// Connects to `volume`. Of several clusters, it uses the one that writes the volume.
     pub(crate) async fn open(credentials: &Credentials, volume: &str) -> Outcome<Self> {
         let urls = credentials.urls(volume)?;
-        let tokens = Token::list(credentials.get(TOKEN).unwrap_or_default()).map_err(|error| {
-            Status::invalid_argument(format!("in the volume's Secret, {error}"))
-        })?;
-        let tokens = token_for_each(tokens, urls.len()).map_err(status)?;
+        let tokens = token_for_each(credentials.tokens()?, urls.len()).map_err(status)?;
         let ca = credentials.get(CA).map(|pem| {
             let mut file = NamedTempFile::new()?;
             file.write_all(pem.as_bytes()).map(|()| file)

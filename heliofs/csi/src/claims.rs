@@ -1,4 +1,4 @@
-//! Watches PersistentVolumeClaims, in place of the standard provisioner and resizer sidecars.
+//! Watches PersistentVolumeClaims and snapshots, in place of the standard sidecars.
 //!
 //! It looks at the current state of all objects instead of at changes, so it misses nothing while
 //! it is down. Every action is idempotent, so two controllers may overlap without an election.
@@ -8,6 +8,7 @@ mod cache;
 mod plan;
 mod quantity;
 mod secrets;
+mod snapshots;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use heliofs_sdk::internal::While;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kube::api::DynamicObject;
 use kube::{Api, Client, Resource, ResourceExt};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -36,12 +38,14 @@ enum Job {
     Provision(Arc<PersistentVolumeClaim>),
     Expand(Arc<PersistentVolumeClaim>),
     Reclaim(Arc<PersistentVolume>),
+    Snapshot(Arc<DynamicObject>),
 }
 
 pub(crate) struct Watcher {
     actions: Actions,
     claims: Cache<PersistentVolumeClaim>,
     volumes: Cache<PersistentVolume>,
+    contents: Cache<DynamicObject>,
 }
 
 impl Watcher {
@@ -53,6 +57,7 @@ impl Watcher {
         Ok(Self {
             claims: Cache::new(Api::all(client.clone())),
             volumes: Cache::new(Api::all(client.clone())),
+            contents: Cache::new(snapshots::contents(&client)),
             actions: Actions {
                 client,
                 driver,
@@ -63,9 +68,10 @@ impl Watcher {
 
     /// Runs until `cancel`. A failure becomes an event of its object, and is retried.
     pub(crate) async fn run(self, ready: Readiness, cancel: CancellationToken) {
-        let all = futures::future::join3(
+        let all = futures::future::join4(
             self.claims.follow(),
             self.volumes.follow(),
+            self.contents.follow(),
             self.work(ready),
         );
         cancel.run_until_cancelled(all).await;
@@ -122,6 +128,12 @@ impl Watcher {
                 jobs.insert(claim.uid().unwrap_or_default(), Job::Expand(claim));
             }
         }
+        // Claims do not wait for the right to watch snapshots. The cache logs why it has no copy.
+        for content in self.contents.all().unwrap_or_default() {
+            if snapshots::step(&content, driver).is_some() {
+                jobs.insert(content.uid().unwrap_or_default(), Job::Snapshot(content));
+            }
+        }
         Ok(jobs)
     }
 
@@ -140,6 +152,11 @@ impl Watcher {
             Job::Expand(claim) => {
                 let reasons = ["VolumeResizeSuccessful", "VolumeResizeFailed"];
                 (claim.object_ref(&()), actions.expand(&claim).await, reasons)
+            }
+            Job::Snapshot(content) => {
+                let outcome = snapshots::advance(actions, &content.name_any()).await;
+                let object = content.object_ref(&snapshots::kind(snapshots::CONTENT));
+                (object, outcome.map(|()| None), ["", "SnapshotFailed"])
             }
             // After a success, there is no object left to report on.
             Job::Reclaim(volume) => {

@@ -22,7 +22,7 @@ use crate::identity::Plugin;
 use crate::serve::{Readiness, listen, serve};
 use crate::status::{Outcome, Reply, require};
 use crate::turns::Turns;
-use crate::volume_id::{VolumeId, fingerprint, is_component};
+use crate::volume_id::{SNAPSHOT_SUFFIX, VolumeId, fingerprint, is_component};
 use crate::wire::csi::controller_capability::{Rpc, rpc};
 use crate::wire::csi::controller_server::{Controller, ControllerServer};
 use crate::wire::csi::identity_server::IdentityServer;
@@ -79,6 +79,34 @@ impl Service {
     fn credentials(&self, secrets: Secrets) -> Outcome<Credentials> {
         Credentials::new(secrets, self.credentials.as_deref())
     }
+
+    /// Deletes a volume or a snapshot once nothing is being copied from it.
+    async fn delete(&self, id: VolumeId, secrets: Secrets) -> Outcome {
+        let credentials = self.credentials(secrets)?;
+        let key = id.to_string();
+        let work = async move {
+            let backend = match Backend::open(&credentials, &id.volume).await {
+                Err(status) if status.code() == Code::NotFound => {
+                    tracing::warn!(volume = %id, "nothing to delete: the cluster has no such volume");
+                    return Ok(());
+                }
+                opened => opened?,
+            };
+            let deleted = provisioned::delete(&backend, &id).await;
+            backend.close(deleted).await
+        };
+        self.turns.run(&key, work).await?;
+        tracing::info!(volume = key, "deleted a volume");
+        Ok(())
+    }
+
+    /// Looks up an existing snapshot.
+    pub(crate) async fn find_snapshot(&self, id: &str, secrets: Secrets) -> Outcome<csi::Snapshot> {
+        let id = parse_snapshot(id)?;
+        let backend = Backend::open(&self.credentials(secrets)?, &id.volume).await?;
+        let found = provisioned::describe(&backend, &id).await;
+        backend.close(found).await
+    }
 }
 
 /// The id of the volume `name` in a StorageClass with these parameters.
@@ -97,7 +125,7 @@ fn new_id(name: &str, parameters: &BTreeMap<String, String>) -> Outcome<VolumeId
         .get("directory")
         .map_or("kubernetes", String::as_str);
     let names = directory.split('/').filter(|it| !it.is_empty());
-    let mut path: Vec<String> = names.map(str::to_owned).collect();
+    let path: Vec<String> = names.map(str::to_owned).collect();
     // Names that start with a dot include the trash and the snapshots.
     if !path
         .iter()
@@ -107,22 +135,34 @@ fn new_id(name: &str, parameters: &BTreeMap<String, String>) -> Outcome<VolumeId
             "the parameter `directory` must not contain `#` or names that start with a dot".into(),
         );
     }
+    id_below(volume, path, name, "")
+}
+
+/// The id of the snapshot `name`, which is stored beside its source.
+pub(crate) fn snapshot_id(name: &str, source: &VolumeId) -> Outcome<VolumeId> {
+    let parent = &source.path[..source.path.len().saturating_sub(2)];
+    id_below(&source.volume, parent.to_vec(), name, SNAPSHOT_SUFFIX)
+}
+
+fn id_below(volume: &str, mut path: Vec<String>, name: &str, suffix: &str) -> Outcome<VolumeId> {
     // A name may be any text. No plain name starts with `_`, so the two forms cannot collide.
-    let is_plain = name.len() <= 48
+    // A snapshot's id must not be longer than that of a claim, so its name is always hashed.
+    let is_plain = suffix.is_empty()
+        && name.len() <= 48
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     path.push(match is_plain {
         true => name.to_owned(),
-        false => format!("_{}", fingerprint(name)),
+        false => format!("_{}{suffix}", fingerprint(name)),
     });
     path.push(DATA.to_owned());
-    let volume = volume.clone();
+    let volume = volume.to_owned();
     let id = VolumeId { volume, path };
     match id.to_string().len() <= ID_BYTES_MAX {
         true => Ok(id),
-        false => invalid(format!(
+        false => Err(Status::invalid_argument(format!(
             "the volume handle would exceed {ID_BYTES_MAX} bytes: shorten the parameter `directory`"
-        )),
+        ))),
     }
 }
 
@@ -138,21 +178,43 @@ fn capacity(range: csi::CapacityRange) -> Outcome<Capacity> {
     }
 }
 
-/// The volume that `id` is to be cloned from.
-fn source(id: &VolumeId, source: &csi::VolumeContentSource) -> Outcome<VolumeId> {
-    let Some(volume_content_source::Type::Volume(source)) = &source.r#type else {
-        return Err(Status::invalid_argument(
-            "only another volume can be the source of a volume",
-        ));
-    };
-    let source = VolumeId::parse(&source.volume_id).map_err(Status::not_found)?;
-    match source.volume == id.volume {
-        true => Ok(source),
-        false => Err(Status::invalid_argument(format!(
-            "a clone shares its source's data, so it must be in the heliofs volume {}",
-            source.volume
-        ))),
+/// A call for volumes never finds a snapshot, and the reverse, so neither can delete the other.
+fn parse_volume(text: &str) -> Outcome<VolumeId> {
+    let id = VolumeId::parse(text).map_err(Status::not_found)?;
+    if id.is_snapshot() {
+        return Err(Status::not_found(format!(
+            "{id} is a snapshot, not a volume"
+        )));
     }
+    Ok(id)
+}
+
+fn parse_snapshot(text: &str) -> Outcome<VolumeId> {
+    let id = VolumeId::parse(text).ok().filter(VolumeId::is_snapshot);
+    id.ok_or_else(|| Status::not_found(format!("`{text:.200}` is not a snapshot handle")))
+}
+
+/// The volume or snapshot that a new volume is to be cloned from.
+fn source(source: &csi::VolumeContentSource) -> Outcome<VolumeId> {
+    match &source.r#type {
+        Some(volume_content_source::Type::Volume(it)) => parse_volume(&it.volume_id),
+        Some(volume_content_source::Type::Snapshot(it)) => parse_snapshot(&it.snapshot_id),
+        None => Err(Status::invalid_argument("the content source is empty")),
+    }
+}
+
+/// Rejects a source in another heliofs volume. It is NOT_FOUND if it does not exist there either.
+async fn check_source(credentials: &Credentials, id: &VolumeId, source: &VolumeId) -> Outcome {
+    if source.volume == id.volume {
+        return Ok(());
+    }
+    let backend = Backend::open(credentials, &source.volume).await?;
+    let found = backend.require(source).await;
+    backend.close(found).await?;
+    Err(Status::invalid_argument(format!(
+        "a clone shares its source's data, so it must be in the heliofs volume {}",
+        source.volume
+    )))
 }
 
 #[tonic::async_trait]
@@ -172,11 +234,11 @@ impl Controller for Service {
         let id = new_id(&request.name, &request.parameters)?;
         let capacity = capacity(request.capacity_range.unwrap_or_default())?;
         let content_source = request.volume_content_source;
-        let source = content_source
-            .as_ref()
-            .map(|it| source(&id, it))
-            .transpose()?;
+        let source = content_source.as_ref().map(source).transpose()?;
         let credentials = self.credentials(request.secrets)?;
+        if let Some(source) = &source {
+            check_source(&credentials, &id, source).await?;
+        }
         let volume_id = id.to_string();
         let source_id = source.as_ref().map(VolumeId::to_string);
         let work = async move {
@@ -201,24 +263,48 @@ impl Controller for Service {
         let request = request.into_inner();
         require("the volume id", &request.volume_id)?;
         // The specification requires success for a volume that does not exist.
-        let Ok(id) = VolumeId::parse(&request.volume_id) else {
-            return Ok(Response::new(Empty {}));
-        };
+        if let Ok(id) = parse_volume(&request.volume_id) {
+            self.delete(id, request.secrets).await?;
+        }
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn create_snapshot(
+        &self,
+        request: Request<csi::CreateSnapshotRequest>,
+    ) -> Reply<csi::CreateSnapshotResponse> {
+        let request = request.into_inner();
+        require("the name", &request.name)?;
+        require("the source volume id", &request.source_volume_id)?;
+        if let Some(key) = request.parameters.keys().find(|it| !is_from_kubernetes(it)) {
+            return Err(Status::invalid_argument(format!(
+                "the parameter `{key:.80}` is unknown: snapshots have no parameters"
+            )));
+        }
+        let source = parse_volume(&request.source_volume_id)?;
+        let id = snapshot_id(&request.name, &source)?;
         let credentials = self.credentials(request.secrets)?;
-        let key = id.to_string();
+        let (key, source_key) = (id.to_string(), source.to_string());
         let work = async move {
-            let backend = match Backend::open(&credentials, &id.volume).await {
-                Err(status) if status.code() == Code::NotFound => {
-                    tracing::warn!(volume = %id, "nothing to delete: the cluster has no such volume");
-                    return Ok(());
-                }
-                opened => opened?,
-            };
-            let deleted = provisioned::delete(&backend, &id).await;
-            backend.close(deleted).await
+            let backend = Backend::open(&credentials, &id.volume).await?;
+            let created = provisioned::snapshot(&backend, &id, &source).await;
+            backend.close(created).await
         };
-        self.turns.run(&key, work).await?;
-        tracing::info!(volume = key, "deleted a volume");
+        let snapshot = Some(
+            self.turns
+                .run_reading(&key, Some(&source_key), work)
+                .await?,
+        );
+        tracing::info!(snapshot = key, "created a snapshot");
+        Ok(Response::new(csi::CreateSnapshotResponse { snapshot }))
+    }
+
+    async fn delete_snapshot(&self, request: Request<csi::DeleteSnapshotRequest>) -> Reply<Empty> {
+        let request = request.into_inner();
+        require("the snapshot id", &request.snapshot_id)?;
+        if let Ok(id) = parse_snapshot(&request.snapshot_id) {
+            self.delete(id, request.secrets).await?;
+        }
         Ok(Response::new(Empty {}))
     }
 
@@ -254,8 +340,14 @@ impl Controller for Service {
         &self,
         _: Request<Empty>,
     ) -> Reply<csi::ControllerCapabilities> {
-        use rpc::Type::{CloneVolume, CreateDeleteVolume, ExpandVolume};
-        let all = [CreateDeleteVolume, CloneVolume, ExpandVolume].map(|it| {
+        use rpc::Type::{CloneVolume, CreateDeleteSnapshot, CreateDeleteVolume, ExpandVolume};
+        let all = [
+            CreateDeleteVolume,
+            CreateDeleteSnapshot,
+            CloneVolume,
+            ExpandVolume,
+        ]
+        .map(|it| {
             let rpc = Some(Rpc { r#type: it.into() });
             csi::ControllerCapability { rpc }
         });
@@ -278,7 +370,7 @@ impl Controller for Service {
             .as_ref()
             .map(Usage::of)
             .transpose()?;
-        let id = VolumeId::parse(&request.volume_id).map_err(Status::not_found)?;
+        let id = parse_volume(&request.volume_id)?;
         let credentials = self.credentials(request.secrets)?;
         let key = id.to_string();
         let work = async move {

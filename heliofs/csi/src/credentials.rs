@@ -4,25 +4,27 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use heliofs_sdk::{BucketOverride, Config, Key, Token};
 use meta_client::MetaUrl;
 use meta_client::url::parse_list;
 use tonic::Status;
 
-use crate::status::{Outcome, internal};
+use crate::status::{Outcome, internal, status};
 use crate::volume_id::fingerprint;
 
 /// The entries of a Kubernetes Secret.
 pub(crate) type Secrets = BTreeMap<String, String>;
 
 const META: &str = "meta";
-pub(crate) const TOKEN: &str = "token";
+const TOKEN: &str = "token";
 pub(crate) const CA: &str = "ca.crt";
+pub(crate) const BUCKET_CA: &str = "bucket-ca.crt";
 
 /// The keys that a mount reads from files, with the flags that name those files.
 const FILES: [(&str, &str); 5] = [
     (TOKEN, "token-file"),
     (CA, "tls-ca"),
-    ("bucket-ca.crt", "bucket-ca"),
+    (BUCKET_CA, "bucket-ca"),
     ("passphrase", "passphrase-file"),
     ("encrypt-key", "encrypt-key"),
 ];
@@ -90,6 +92,33 @@ impl Credentials {
             url.volume = Some(volume.to_owned());
         }
         Ok(urls)
+    }
+
+    /// One access token for all clusters, or one for each.
+    pub(crate) fn tokens(&self) -> Outcome<Vec<Token>> {
+        Token::list(self.get(TOKEN).unwrap_or_default())
+            .map_err(|error| Status::invalid_argument(format!("in the volume's Secret, {error}")))
+    }
+
+    /// What a client in this process needs, if the credentials were read from `directory`.
+    pub(crate) fn client_config(&self, directory: &Path) -> Outcome<Config> {
+        let bucket = |suffix: &str| {
+            let get = |key: &str| self.get(&format!("{key}{suffix}")).map(str::to_owned);
+            let mut bucket = BucketOverride::default();
+            (bucket.url, bucket.access_key, bucket.secret_key) =
+                (get("bucket"), get("access-key"), get("secret-key"));
+            bucket
+        };
+        let key = match self.get("encrypt-key") {
+            Some(key) if key.contains("AGE-SECRET-KEY-") => Key::age(key).map(Some),
+            Some(key) => Key::rsa(key, self.get("key-passphrase")).map(Some),
+            None => Ok(self.get("passphrase").map(Key::passphrase)),
+        };
+        let mut config = Config::default();
+        (config.tokens, config.key) = (self.tokens()?, key.map_err(status)?);
+        (config.bucket, config.source_bucket) = (bucket(""), bucket("2"));
+        config.tls_ca = self.get(CA).map(|_| directory.join(CA));
+        Ok(config)
     }
 
     /// The content of each file that a mount needs, by its flag.

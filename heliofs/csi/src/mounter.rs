@@ -3,29 +3,35 @@
 //! Mounts die with the mounter's container, so it is replaced rarely and decides as little as
 //! possible. The mounts themselves run the plugin's program, and are upgraded with it.
 
+mod caches;
 mod files;
+mod metrics;
 mod program;
 
 use std::collections::HashMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::join_all;
 use heliofs_sdk::internal::units::show_size;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use self::metrics::Losses;
 use self::program::{Program, Version};
 use crate::mount_table::{self, MountTable, is_dead};
-use crate::serve::{ignore_missing, listen, serve};
+use crate::serve::{Readiness, ignore_missing, listen, serve};
 use crate::state_dir::StateDir;
-use crate::status::{Outcome, Reply, internal};
+use crate::status::{Outcome, Reply, blocking, internal};
 use crate::turns::Turns;
 use crate::wire::mounter::mounter_server::{Mounter, MounterServer};
-use crate::wire::mounter::{Done, MountRequest, UnmountRequest, UpgradeRequest};
+use crate::wire::mounter::{
+    Done, Limits, LimitsRequest, MountRequest, UnmountRequest, UpgradeRequest,
+};
 
 /// The settings of the mounter.
 pub struct Config {
@@ -41,34 +47,83 @@ pub struct Config {
     pub program: PathBuf,
 }
 
-/// Runs the mounter until `cancel`, and then flushes and ends all mounts.
+/// The settings of a [`Server`] beside its [`Config`].
+#[doc(hidden)]
+pub struct Options {
+    /// The size of the caches of all ended mounts together.
+    pub idle_cache_bytes: u64,
+    /// Returns the metrics of each mount at or below a path that responds, by its mount point.
+    pub read_metrics: fn(&Path) -> HashMap<PathBuf, String>,
+}
+
+/// Runs the mounter until `cancel`, and then flushes and ends all mounts. It keeps no cache of an
+/// ended mount.
 ///
 /// # Errors
 ///
 /// Fails if the state directory cannot be used.
 pub async fn run(config: Config, cancel: CancellationToken) -> heliofs_sdk::Result {
-    let state = StateDir::open(&config.state_dir)?;
-    let path = state.mounter_socket();
-    let mounts = Arc::new(Mounts {
-        config,
-        state,
-        running: Mutex::default(),
-        turns: Turns::default(),
-    });
-    let routes = Routes::new(MounterServer::new(Service(Arc::clone(&mounts))));
-    let served = serve((listen(&path).await?, &path), routes, &cancel).await;
-    let ended = mounts.end_all().await;
-    served.and(ended.map_err(|status| heliofs_sdk::Error::new(status.message())))
+    let options = Options {
+        idle_cache_bytes: 0,
+        read_metrics: |_| HashMap::new(),
+    };
+    Server::new(config, options)?
+        .run(Readiness::default(), cancel)
+        .await
+}
+
+/// A mounter. Clones share their state.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct Server(Arc<Mounts>);
+
+impl Server {
+    /// Fails if the state directory cannot be used.
+    pub fn new(config: Config, options: Options) -> heliofs_sdk::Result<Self> {
+        Ok(Self(Arc::new(Mounts {
+            state: StateDir::open(&config.state_dir)?,
+            config,
+            options,
+            running: Mutex::default(),
+            turns: Turns::default(),
+            ended: Notify::new(),
+            losses: Mutex::default(),
+        })))
+    }
+
+    /// The metrics of all mounts in the Prometheus text format. It blocks while it asks them.
+    pub fn metrics(&self) -> String {
+        metrics::render(&self.0)
+    }
+
+    /// Serves until `cancel`, and then flushes and ends all mounts.
+    pub async fn run(self, ready: Readiness, cancel: CancellationToken) -> heliofs_sdk::Result {
+        let path = self.0.state.mounter_socket();
+        let socket = (listen(&path).await?, path.as_path());
+        let routes = Routes::new(MounterServer::new(self.clone()));
+        ready.set(None);
+        let served = tokio::select! {
+            served = serve(socket, routes, &cancel) => served,
+            () = caches::bound(&self.0) => Ok(()),
+        };
+        let ended = self.0.end_all().await;
+        served.and(ended.map_err(|status| heliofs_sdk::Error::new(status.message())))
+    }
 }
 
 struct Mounts {
     config: Config,
+    options: Options,
     state: StateDir,
     running: Mutex<HashMap<String, Running>>,
     turns: Turns,
+    /// Notified when a mount has ended.
+    ended: Notify,
+    losses: Mutex<Losses>,
 }
 
 struct Running {
+    handle: String,
     memory_bytes: u64,
     version: Version,
 }
@@ -152,6 +207,7 @@ impl Mounts {
             .arg(mount_point);
         command.envs(&request.environment);
         let mount = Running {
+            handle: request.handle.clone(),
             memory_bytes: request.memory_bytes,
             version: program.version,
         };
@@ -163,28 +219,50 @@ impl Mounts {
         started
     }
 
+    /// Flushes and ends a running mount that no pod uses. If it cannot flush, it keeps running.
+    async fn end(&self, name: &str) -> Outcome {
+        let mount_point = self.state.mount_point(name);
+        let (read, path) = (self.options.read_metrics, mount_point.clone());
+        let last = blocking(move || Ok(read(&path).remove(&path).unwrap_or_default())).await?;
+        // The connection is aborted after the flush, because others can keep it open for good: a
+        // node agent with a private copy of the mount, or a `statfs` that waits for the cluster.
+        // After a rollback, the plugin's program may not accept these two flags together.
+        let mut command = Program::at(self.config.program.clone())
+            .await?
+            .command("umount");
+        let ended = program::run(command.args(["--flush", "--force"]).arg(&mount_point)).await;
+        if MountTable::read()?.at(&mount_point).is_none() {
+            self.running.lock().remove(name);
+            self.losses.lock().add(&last, ended.is_err());
+        }
+        ended
+    }
+
     async fn unmount(&self, name: &str) -> Outcome {
         let mount_point = self.state.mount_point(name);
-        if self.is_alive(name).await? {
-            let mut command = self.program().await?.command("umount");
-            program::run(command.arg(&mount_point)).await?;
-            self.running.lock().remove(name);
+        // A cache is kept only after a clean end. What exceeds the claim's capacity is garbage.
+        let mut cache_bytes = 0;
+        let (is_alive, usage) = tokio::join!(self.is_alive(name), mount_table::usage(&mount_point));
+        if is_alive? {
+            let capacity = usage.map_or(u64::MAX, |it| {
+                it.blocks().saturating_mul(it.fragment_size())
+            });
+            cache_bytes = capacity.min(self.options.idle_cache_bytes);
+            self.end(name).await?;
         }
         ignore_missing(fs::remove_dir_all(self.config.secrets_dir.join(name)))
             .map_err(internal("remove the secrets"))?;
         let cache = self.config.cache_dir.join(name);
-        let shown = cache.display().to_string();
-        let removed = tokio::task::spawn_blocking(move || files::remove_cache(&cache)).await;
-        let removed = removed.map_err(std::io::Error::other).flatten();
-        if !removed.map_err(internal(format!("remove {shown}")))? {
-            tracing::error!(
-                cache = shown,
-                "rejected writes remain: see `heliofs staging`"
-            );
-        }
+        blocking(move || {
+            caches::retire(&cache, cache_bytes)
+                .map_err(internal(format!("trim {}", cache.display())))
+        })
+        .await?;
         // Last, because the plugin repeats the call for as long as the mount point exists.
         ignore_missing(fs::remove_dir(&mount_point))
-            .map_err(internal(format!("remove {}", mount_point.display())))
+            .map_err(internal(format!("remove {}", mount_point.display())))?;
+        self.ended.notify_one();
+        Ok(())
     }
 
     async fn upgrade(&self, name: &str, program: &Program) -> Outcome {
@@ -228,10 +306,13 @@ fn check_name(name: &str) -> Outcome {
     }
 }
 
-struct Service(Arc<Mounts>);
-
 #[tonic::async_trait]
-impl Mounter for Service {
+impl Mounter for Server {
+    async fn get_limits(&self, _: Request<LimitsRequest>) -> Reply<Limits> {
+        let memory_bytes = self.0.config.memory_limit;
+        Ok(Response::new(Limits { memory_bytes }))
+    }
+
     async fn mount(&self, request: Request<MountRequest>) -> Reply<Done> {
         let (mounts, request) = (Arc::clone(&self.0), request.into_inner());
         let name = request.name.clone();

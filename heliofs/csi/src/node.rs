@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use heliofs_sdk::Error;
 use heliofs_sdk::internal::While;
-use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -89,9 +88,12 @@ pub async fn run(
     let unregistered = "not registered with the kubelet yet".to_owned();
     let (problem, registration) =
         watch::channel(config.registration_dir.as_ref().map(|_| unregistered));
+    let (limit, mut limits) = watch::channel(None);
     let upkeep = async {
-        let both =
-            futures::future::join(upgrade(&publisher), check(&publisher, registration, ready));
+        let both = futures::future::join(
+            upgrade(&publisher),
+            check(&publisher, registration, &limit, ready),
+        );
         cancel.run_until_cancelled(both).await;
         Ok(())
     };
@@ -108,7 +110,20 @@ pub async fn run(
         // accepts percent signs only in user information, which is what precedes an `@`.
         let own = directory.join(format!("{}@registration.sock", config.driver));
         let routes = Routes::new(RegistrationServer::new(registrar));
-        serve((listen(&own).await?, &own), routes, &cancel).await
+        // The kubelet asks for the volume limit only when it finds a new socket, so the socket
+        // appears once the limit is known, and is replaced when a new mounter has another.
+        cancel.run_until_cancelled(limits.changed()).await;
+        while !cancel.is_cancelled() {
+            let outdated = cancel.child_token();
+            let expire = async {
+                outdated.run_until_cancelled(limits.changed()).await;
+                outdated.cancel();
+                Ok::<(), Error>(())
+            };
+            let socket = (listen(&own).await?, own.as_path());
+            tokio::try_join!(serve(socket, routes.clone(), &outdated), expire)?;
+        }
+        Ok::<(), Error>(())
     };
     let name = config.driver.clone();
     let service = Service {
@@ -139,18 +154,21 @@ async fn upgrade(publisher: &Publisher) {
     tracing::info!("all mounts run this plugin's program");
 }
 
-/// The plugin is ready while it is registered and its mounter listens.
+/// The plugin is ready while it is registered and its mounter responds.
 async fn check(
     publisher: &Publisher,
     registration: watch::Receiver<Option<String>>,
+    limit: &watch::Sender<Option<i64>>,
     ready: Readiness,
 ) {
     loop {
-        let connected = UnixStream::connect(publisher.state.mounter_socket()).await;
-        let problem = connected
-            .err()
-            .map(|it| format!("the mounter does not respond: {it}"));
-        ready.set(problem.or_else(|| registration.borrow().clone()));
+        match publisher.volumes_max().await {
+            Ok(volumes) => {
+                limit.send_if_modified(|known| known.replace(volumes) != Some(volumes));
+                ready.set(registration.borrow().clone());
+            }
+            Err(status) => ready.set(Some(status.message().to_owned())),
+        }
         tokio::time::sleep(CHECK_PAUSE).await;
     }
 }
@@ -264,7 +282,9 @@ impl Node for Service {
     }
 
     async fn node_get_info(&self, _: Request<Empty>) -> Reply<csi::NodeInfo> {
-        let node_id = self.node_id.clone();
-        Ok(Response::new(csi::NodeInfo { node_id }))
+        Ok(Response::new(csi::NodeInfo {
+            node_id: self.node_id.clone(),
+            max_volumes_per_node: self.publisher.volumes_max().await?,
+        }))
     }
 }

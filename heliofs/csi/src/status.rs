@@ -38,6 +38,14 @@ pub(crate) fn internal<E: std::fmt::Display>(
     move |error| Status::internal(format!("cannot {doing}: {error}"))
 }
 
+/// Runs `work` on a thread that may block.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Outcome<T> + Send + 'static,
+) -> Outcome<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(internal("complete the call"))?
+}
+
 /// Rejects a request that lacks a required string.
 pub(crate) fn require(field: &str, value: &str) -> Outcome {
     match value.is_empty() {

@@ -6,6 +6,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 use heliofs_admin::volume::format::is_name;
 use heliofs_sdk::internal::units;
 
+/// Ends the name of the directory around a snapshot. That of a provisioned volume has no dot.
+pub(crate) const SNAPSHOT_SUFFIX: &str = ".snapshot";
+
 /// `VOLUME[/PATH][#LABEL]`. It does not name the cluster, because a PersistentVolume is immutable
 /// and must outlive a failover. The label only makes the handles of two PersistentVolumes differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +32,11 @@ impl VolumeId {
                  `..` or empty components"
             )),
         }
+    }
+
+    /// Whether the id has the form of a snapshot's.
+    pub(crate) fn is_snapshot(&self) -> bool {
+        matches!(self.path.as_slice(), [.., name, _] if name.ends_with(SNAPSHOT_SUFFIX))
     }
 
     /// The absolute path inside the volume.

@@ -1,9 +1,11 @@
-//! `heliofs csi …`: runs one of the three processes of the Kubernetes CSI driver.
+//! `heliofs csi …`: runs one of the processes of the Kubernetes CSI driver.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use heliofs_csi::collector::Collector;
 use heliofs_csi::{Readiness, check_driver_name, controller, mounter, node};
 use tokio_util::sync::CancellationToken;
 
@@ -13,19 +15,21 @@ use crate::service::serve_metrics::{self, Exposed};
 use crate::service::signals::Stop;
 use crate::show::failure::{Outcome, While};
 use crate::show::units;
+use crate::target::control::{self, Question};
+use crate::target::mounts;
 
 /// The part of the driver to run.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Create, clone, expand and delete volumes. Run one for each Kubernetes cluster.
+    /// Create, clone, snapshot, expand and delete volumes. Run one for each Kubernetes cluster.
     Controller {
         #[command(flatten)]
         plugin: Plugin,
         /// The Unix socket for CSI calls.
         #[arg(long, value_name = "FILE")]
         socket: PathBuf,
-        /// Watch PersistentVolumeClaims with the pod's service account, in place of the standard
-        /// provisioner and resizer sidecars.
+        /// Watch PersistentVolumeClaims and snapshots with the pod's service account, in place of
+        /// the standard provisioner, resizer and snapshotter sidecars.
         #[arg(long)]
         watch_claims: bool,
     },
@@ -63,6 +67,26 @@ pub(crate) enum Command {
         /// limit.
         #[arg(long, value_parser = units::parse_large_size, default_value = "0", value_name = "SIZE")]
         memory_limit: u64,
+        /// Keep up to this much of the disk caches of ended mounts, for a day at most. 0 removes a
+        /// cache with its mount.
+        #[arg(long, value_parser = units::parse_large_size, default_value = "10G", value_name = "SIZE")]
+        idle_cache_size: u64,
+        /// Serve the metrics of all mounts at this address.
+        #[arg(long, value_name = "ADDR")]
+        metrics: Option<SocketAddr>,
+    },
+    /// Free the bucket space of deleted claims, also while no pod has a mount. Run one for each
+    /// heliofs volume.
+    Collector {
+        /// The name of the heliofs volume.
+        #[arg(long, value_name = "NAME")]
+        volume: String,
+        /// A mounted Secret with the credentials that a mount of the volume would need.
+        #[arg(long, value_name = "DIR")]
+        credentials_dir: PathBuf,
+        /// Serve /metrics and /ready at this address.
+        #[arg(long, value_name = "ADDR")]
+        metrics: Option<SocketAddr>,
     },
 }
 
@@ -80,24 +104,48 @@ pub(crate) struct Plugin {
     health: Option<SocketAddr>,
 }
 
-impl Plugin {
-    async fn serve_health(&self, cancel: &CancellationToken) -> Outcome<Readiness> {
-        let ready = Readiness::default();
-        if let Some(address) = self.health {
-            let asked = ready.clone();
-            let exposed = Exposed {
-                metrics: Box::new(String::new),
-                unready: Box::new(move || asked.problem()),
-            };
-            serve_metrics::start(address, None, exposed, cancel.clone()).await?;
-        }
-        Ok(ready)
+async fn serve_health(
+    address: Option<SocketAddr>,
+    metrics: impl Fn() -> String + Send + Sync + 'static,
+    cancel: &CancellationToken,
+) -> Outcome<Readiness> {
+    let ready = Readiness::default();
+    if let Some(address) = address {
+        let asked = ready.clone();
+        let exposed = Exposed {
+            metrics: Box::new(metrics),
+            unready: Box::new(move || asked.problem()),
+        };
+        serve_metrics::start(address, None, exposed, cancel.clone()).await?;
     }
+    Ok(ready)
+}
+
+/// Asks the mounts at or below `directory` all at once, so that those that hang delay no other.
+fn read_metrics(directory: &Path) -> HashMap<PathBuf, String> {
+    let mut notes = mounts::all().unwrap_or_else(|failure| {
+        tracing::warn!(%failure, "cannot find the mounts");
+        Vec::new()
+    });
+    notes.retain(|note| note.mount_point.starts_with(directory));
+    let texts = parking_lot::Mutex::new(HashMap::new());
+    std::thread::scope(|scope| {
+        for note in notes {
+            let texts = &texts;
+            scope.spawn(move || match control::ask(&note, Question::Counts) {
+                Ok(answer) => texts
+                    .lock()
+                    .extend(answer.counts.map(|it| (note.mount_point, it))),
+                Err(error) => tracing::debug!(%error, "cannot read the metrics of a mount"),
+            });
+        }
+    });
+    texts.into_inner()
 }
 
 pub(crate) fn run(command: Command, verbose: u8) -> Outcome {
     log::start(Role::Service, verbose, None)?;
-    // These processes only wait for others.
+    // These processes mostly wait for others.
     let runtime = runtime(2)?;
     let outcome = runtime.block_on(serve(command));
     // A thread may be waiting for a mount that does not respond.
@@ -120,7 +168,7 @@ async fn serve(command: Command) -> Outcome {
             socket,
             watch_claims,
         } => {
-            let ready = plugin.serve_health(&cancel).await?;
+            let ready = serve_health(plugin.health, String::new, &cancel).await?;
             let config = controller::Config {
                 driver: plugin.driver_name,
                 socket,
@@ -136,7 +184,7 @@ async fn serve(command: Command) -> Outcome {
             registration_dir,
             mount_options,
         } => {
-            let ready = plugin.serve_health(&cancel).await?;
+            let ready = serve_health(plugin.health, String::new, &cancel).await?;
             let config = node::Config {
                 driver: plugin.driver_name,
                 node_id,
@@ -153,6 +201,8 @@ async fn serve(command: Command) -> Outcome {
             secrets_dir,
             cache_dir,
             memory_limit,
+            idle_cache_size,
+            metrics,
         } => {
             let config = mounter::Config {
                 state_dir,
@@ -161,7 +211,27 @@ async fn serve(command: Command) -> Outcome {
                 memory_limit,
                 program,
             };
-            mounter::run(config, cancel).await
+            let options = mounter::Options {
+                idle_cache_bytes: idle_cache_size,
+                read_metrics,
+            };
+            let server = mounter::Server::new(config, options)?;
+            let asked = server.clone();
+            let ready = serve_health(metrics, move || asked.metrics(), &cancel).await?;
+            server.run(ready, cancel).await
+        }
+        Command::Collector {
+            volume,
+            credentials_dir,
+            metrics,
+        } => {
+            let collector = Collector::default();
+            let asked = collector.clone();
+            let ready = serve_health(metrics, move || asked.metrics(), &cancel).await?;
+            collector
+                .run(&volume, &credentials_dir, ready, cancel)
+                .await;
+            Ok(())
         }
     }
 }

@@ -1,10 +1,12 @@
 //! The Identity and Controller services, against the specification's required behaviour.
 
+use std::path::Path;
 use std::time::Duration;
 
 use heliofs_csi::wire::csi::controller_client::ControllerClient;
 use heliofs_csi::wire::csi::identity_client::IdentityClient;
 use heliofs_csi::wire::csi::volume_capability::AccessType;
+use heliofs_csi::wire::csi::volume_content_source::{SnapshotSource, Type};
 use heliofs_csi::wire::csi::{self, Empty};
 use heliofs_sdk::{Config, Token, Volume};
 use serde_json::Value;
@@ -13,8 +15,9 @@ use tonic::Code;
 use super::driver::{
     Controller, MIB, VOLUME, assert_fails, capability, clone_of, creation, map, range, secrets,
 };
+use crate::HELIOFS;
 use crate::support::token::token;
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, Process, noise, scratch, wait_for};
 
 fn cluster(format: &[&str]) -> Cluster {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -72,11 +75,11 @@ fn the_controller_describes_itself_and_rejects_malformed_requests() {
         .iter()
         .map(|it| it.rpc.unwrap().r#type)
         .collect();
-    assert_eq!(numbers, [1, 7, 9]);
+    assert_eq!(numbers, [1, 5, 7, 9]);
 
     let none = map(&[]);
     type Change = fn(&mut csi::CreateVolumeRequest);
-    let cases: [(Change, &str); 12] = [
+    let cases: [(Change, &str); 11] = [
         (|it| it.name.clear(), "name is missing"),
         (
             |it| it.volume_capabilities.clear(),
@@ -104,10 +107,6 @@ fn the_controller_describes_itself_and_rejects_malformed_requests() {
         (
             |it| it.parameters.extend(map(&[("directory", "a/../b")])),
             "`directory`",
-        ),
-        (
-            |it| *it = clone_of("music/a/data", it.clone()),
-            "must be in the heliofs volume music",
         ),
         (|_| {}, "Secret is missing"),
     ];
@@ -219,6 +218,16 @@ fn a_clone_has_its_sources_files_and_a_quota_of_its_own_and_outlives_its_source(
         clone("photos/kubernetes/other/data", MIB),
         Code::NotFound,
         "does not exist",
+    );
+    for unknown in ["music", "music/a/data", "not an id"] {
+        assert_fails(clone(unknown, MIB), Code::NotFound, "");
+    }
+    cluster.format_file("music", &[]);
+    assert_fails(clone("music/a/data", MIB), Code::NotFound, "does not exist");
+    assert_fails(
+        clone("music", MIB),
+        Code::InvalidArgument,
+        "must be in the heliofs volume music",
     );
     let made = clone(&source, 3 * MIB).unwrap();
     assert!(made.content_source.is_some());
@@ -411,4 +420,107 @@ fn a_token_without_the_rights_is_rejected_leaves_nothing_behind_and_is_never_log
         Code::PermissionDenied,
         "",
     );
+}
+
+#[test]
+fn a_snapshot_keeps_its_files_and_limits_and_restores_a_claim_after_its_source_is_deleted() {
+    let (cluster, controller) = (cluster(&[]), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    let [source, other] = ["source", "other"].map(|name| {
+        controller
+            .create(creation(name, 2 * MIB, &admin))
+            .unwrap()
+            .volume_id
+    });
+    let write = |text: &'static str| {
+        with_files(&cluster, async |files| {
+            files
+                .write("kubernetes/source/data/file", text)
+                .await
+                .unwrap()
+        });
+    };
+    let take = |name: &str, source: &str| controller.snapshot(name, source, &admin);
+    write("before");
+    assert_fails(take("", &source), Code::InvalidArgument, "name is missing");
+    assert_fails(take("daily", "photos/none/data"), Code::NotFound, "");
+    assert_fails(
+        take("daily", VOLUME),
+        Code::FailedPrecondition,
+        "did not provision",
+    );
+    let snapshot = take("daily", &source).unwrap();
+    assert!(snapshot.ready_to_use && snapshot.creation_time.unwrap().seconds > 0);
+    assert_eq!(
+        (snapshot.size_bytes, &snapshot.source_volume_id),
+        (2 * MIB, &source)
+    );
+    assert_fails(take("daily", &other), Code::AlreadyExists, "origin");
+    write("after");
+    controller.delete(&source, &admin).unwrap();
+
+    // Neither call deletes what belongs to the other.
+    let id = snapshot.snapshot_id.as_str();
+    controller.delete(id, &admin).unwrap();
+    controller.delete_snapshot(&other, &admin).unwrap();
+    assert_eq!(take("daily", &source).unwrap(), snapshot);
+    assert_eq!(quotas(&cluster), [2 * MIB]);
+
+    let restore = |name: &str, bytes: i64| {
+        let r#type = Some(Type::Snapshot(SnapshotSource {
+            snapshot_id: id.to_owned(),
+        }));
+        controller.create(csi::CreateVolumeRequest {
+            volume_content_source: Some(csi::VolumeContentSource { r#type }),
+            ..creation(name, bytes, &admin)
+        })
+    };
+    assert_fails(restore("restored", MIB), Code::OutOfRange, "at least");
+    let restored = restore("restored", 3 * MIB).unwrap();
+    for id in [id, id, "not an id"] {
+        controller.delete_snapshot(id, &admin).unwrap();
+    }
+    assert_eq!(restore("restored", 3 * MIB).unwrap(), restored);
+    assert_fails(restore("late", 3 * MIB), Code::NotFound, "does not exist");
+    with_files(&cluster, async |files| {
+        assert_eq!(
+            files.read("kubernetes/restored/data/file").await.unwrap(),
+            "before"
+        );
+    });
+}
+
+#[test]
+fn the_collector_frees_the_objects_of_a_deleted_claim_without_a_mount() {
+    let (cluster, controller) = (cluster(&["--deletion-grace", "0s"]), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    let claim = controller
+        .create(creation("claim", 2 * MIB, &admin))
+        .unwrap();
+    with_files(&cluster, async |files| {
+        files
+            .write("kubernetes/claim/data/file", noise(1 << 20, 1))
+            .await
+            .unwrap();
+    });
+    controller.delete(&claim.volume_id, &admin).unwrap();
+    let url = cluster.volume_url(VOLUME);
+    let is_empty = || cluster.run(&["gc", &url, "--json"]).success().json()["objects"] == 0;
+    assert!(!is_empty());
+
+    let directory = scratch();
+    let log = directory.path().join("collector.log");
+    let collector = Process::start("collector", &log, Path::new(HELIOFS), |command| {
+        command
+            .args(["csi", "collector", "--volume", VOLUME, "--credentials-dir"])
+            .arg(directory.path());
+    });
+    collector.wait_for_line("cannot open the volume yet");
+    for (key, value) in secrets(&cluster, &token(&cluster, "nodes", &[VOLUME])) {
+        std::fs::write(directory.path().join(key), value).unwrap();
+    }
+    collector.wait_for_line("collecting garbage");
+    wait_for("an empty bucket", Duration::from_secs(120), || {
+        is_empty().then_some(())
+    });
 }

@@ -18,6 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
 use crate::HELIOFS;
+use crate::support::health::Monitor;
 use crate::support::{Cluster, Process, scratch, wait_for};
 
 pub(super) const VOLUME: &str = "photos";
@@ -188,6 +189,33 @@ impl Controller {
             .map(drop)
     }
 
+    pub(super) fn snapshot(
+        &self,
+        name: &str,
+        source: &str,
+        secrets: &Secrets,
+    ) -> Result<csi::Snapshot, Status> {
+        let request = csi::CreateSnapshotRequest {
+            source_volume_id: source.to_owned(),
+            name: name.to_owned(),
+            secrets: secrets.clone(),
+            ..Default::default()
+        };
+        self.service
+            .call(async |it| ControllerClient::new(it).create_snapshot(request).await)
+            .map(|response| response.snapshot.unwrap())
+    }
+
+    pub(super) fn delete_snapshot(&self, id: &str, secrets: &Secrets) -> Result<(), Status> {
+        let request = csi::DeleteSnapshotRequest {
+            snapshot_id: id.to_owned(),
+            secrets: secrets.clone(),
+        };
+        self.service
+            .call(async |it| ControllerClient::new(it).delete_snapshot(request).await)
+            .map(drop)
+    }
+
     pub(super) fn expand(
         &self,
         id: &str,
@@ -234,6 +262,7 @@ impl Controller {
 pub(super) struct Node {
     pub(super) plugin: Service,
     pub(super) mounter: Service,
+    pub(super) metrics: Monitor,
     scratch: tempfile::TempDir,
 }
 
@@ -241,17 +270,25 @@ impl Node {
     pub(super) fn start() -> Self {
         let scratch = scratch();
         fs::create_dir(scratch.path().join("pods")).unwrap();
+        let metrics = Monitor::on_free_port();
         Self {
-            mounter: Self::start_mounter(scratch.path()),
+            mounter: Self::start_mounter(scratch.path(), &metrics),
+            metrics,
             plugin: Self::start_plugin(scratch.path(), Path::new(HELIOFS)),
             scratch,
         }
     }
 
-    fn start_mounter(root: &Path) -> Service {
+    fn start_mounter(root: &Path, metrics: &Monitor) -> Service {
         let directories =
             ["state", "secrets", "cache"].map(|it| format!("--{it}-dir={}/{it}", root.display()));
-        let mut arguments = vec!["mounter", "-vv", "--memory-limit=500M"];
+        let mut arguments = vec![
+            "mounter",
+            "-vv",
+            "--memory-limit=500M",
+            "--idle-cache-size=3M",
+        ];
+        arguments.extend(metrics.flags());
         arguments.extend(directories.iter().map(String::as_str));
         let socket = root.join("state/mounter.sock");
         Service::start(
@@ -265,7 +302,7 @@ impl Node {
     fn start_plugin(root: &Path, program: &Path) -> Service {
         let state = format!("--state-dir={}/state", root.display());
         let registration = format!("--registration-dir={}", root.display());
-        let options = "--mount-options=buffer-size=32M";
+        let options = "--mount-options=buffer-size=32M,free-space-ratio=0";
         let arguments = [
             "node",
             "-vv",
@@ -287,7 +324,7 @@ impl Node {
 
     pub(super) fn restart_mounter(&mut self) {
         self.mounter.stop();
-        self.mounter = Self::start_mounter(self.scratch.path());
+        self.mounter = Self::start_mounter(self.scratch.path(), &self.metrics);
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {

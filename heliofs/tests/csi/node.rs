@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use heliofs_csi::wire::csi::node_client::NodeClient;
@@ -19,12 +19,26 @@ use super::driver::{
 use crate::HELIOFS;
 use crate::support::health::tls_flags;
 use crate::support::token::{keep, token};
-use crate::support::{Cluster, need_root_and_fuse, scratch, wait_for};
+use crate::support::{Cluster, need_root_and_fuse, noise, scratch, wait_for};
 
 pub(super) fn write_synced(path: &Path, bytes: i64) -> std::io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(&vec![7; bytes as usize])?;
     file.sync_all()
+}
+
+/// The files in a tree that may be changing, with their sizes.
+fn files_below(directory: &Path) -> Vec<(PathBuf, u64)> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let files = entries.flat_map(|entry| match entry.metadata() {
+        Ok(found) if found.is_file() => vec![(entry.path(), found.len())],
+        _ => files_below(&entry.path()),
+    });
+    files.collect()
+}
+
+fn bytes_below(directory: &Path) -> i64 {
+    files_below(directory).iter().map(|it| it.1 as i64).sum()
 }
 
 /// The command lines that mention `path`, with their process ids.
@@ -59,7 +73,8 @@ fn the_node_plugin_registers_describes_itself_and_rejects_malformed_requests() {
     let info = node
         .plugin
         .call(async |it| NodeClient::new(it).node_get_info(Empty {}).await);
-    assert_eq!(info.unwrap().node_id, "worker");
+    let info = info.unwrap();
+    assert_eq!((&*info.node_id, info.max_volumes_per_node), ("worker", 3));
     let own = node
         .plugin
         .call(async |it| NodeClient::new(it).node_get_capabilities(Empty {}).await);
@@ -230,7 +245,7 @@ fn pods_share_an_encrypted_volume_over_tls_with_a_limited_token_within_its_capac
     for target in [&b, &b, &reader] {
         node.unpublish(id, target).unwrap();
     }
-    for directory in ["pods", "state/mounts", "secrets", "cache"] {
+    for directory in ["pods", "state/mounts", "secrets"] {
         assert!(node.list(directory).is_empty(), "{directory}");
     }
     assert!(
@@ -445,16 +460,86 @@ fn a_claim_limits_inodes_and_its_failed_writes_leave_no_copy_on_the_node() {
     let error = write_synced(&pod.join("output"), 2 * MIB).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::QuotaExceeded);
     node.unpublish(id, &pod).unwrap();
-    let mut pending = node.list("cache");
-    while let Some(path) = pending.pop() {
+    for (path, _) in files_below(&node.path("cache")) {
         assert!(!path.parent().unwrap().ends_with("conflicts"), "{path:?}");
-        if path.is_dir() {
-            pending.extend(fs::read_dir(path).unwrap().map(|it| it.unwrap().path()));
-        }
     }
+    assert!(bytes_below(&node.path("cache")) <= MIB);
 
     controller.expand(id, range(32 * MIB, 0), &admin).unwrap();
     let pod = node.publish(node.publication(id, "b", &admin)).unwrap();
     assert_eq!(statvfs(&pod).unwrap().files(), 8192);
     node.unpublish(id, &pod).unwrap();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_pod_ends_although_others_keep_its_mount_open_or_the_cluster_is_down() {
+    need_root_and_fuse();
+    let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &[]);
+    let (node, admin) = (Node::start(), secrets(&cluster, &cluster.token_file));
+    let request = csi::PublishRequest {
+        volume_capability: Some(capability(&["flush-age=60s"], "")),
+        ..node.publication(VOLUME, "pod", &admin)
+    };
+    let pod = node.publish(request.clone()).unwrap();
+    // It keeps the file system alive as a private copy in a node agent's mount namespace does.
+    let _agent = File::open(&pod).unwrap();
+    fs::write(pod.join("result"), "not synced").unwrap();
+    node.unpublish(VOLUME, &pod).unwrap();
+
+    node.publish(request).unwrap();
+    assert_eq!(fs::read(pod.join("result")).unwrap(), b"not synced");
+    cluster.kill_node(0);
+    wait_for(
+        "a statfs that waits for the cluster",
+        Duration::from_secs(60),
+        || node.stats(VOLUME, &pod).err(),
+    );
+    node.unpublish(VOLUME, &pod).unwrap();
+    assert!(node.list("state/mounts").is_empty());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn mounts_export_metrics_and_leave_a_bounded_cache_for_the_next_job() {
+    need_root_and_fuse();
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &[]);
+    let (node, admin) = (Node::start(), secrets(&cluster, &cluster.token_file));
+    let start = |id: &str| {
+        let pod = node.publish(node.publication(id, "job", &admin)).unwrap();
+        let mount = node.list("state/mounts").remove(0);
+        (pod, node.path("cache").join(mount.file_name().unwrap()))
+    };
+    let within = Duration::from_secs(60);
+    let [_, newer] = ["photos#older", "photos#newer"].map(|id| {
+        let (pod, cache) = start(id);
+        fs::write(pod.join(id), noise(2 << 20, 1)).unwrap();
+        wait_for("cached blocks", within, || {
+            (bytes_below(&cache) >= 2 * MIB).then_some(())
+        });
+        node.unpublish(id, &pod).unwrap();
+        cache
+    });
+    wait_for("the limit of the idle caches", within, || {
+        (bytes_below(&node.path("cache")) <= 3 * MIB).then_some(())
+    });
+    assert!(bytes_below(&newer) >= 2 * MIB);
+
+    let (pod, cache) = start("photos#newer");
+    assert_eq!(cache, newer);
+    let name = cache.file_name().unwrap().display();
+    let labels = format!("mount=\"{name}\",handle=\"photos#newer\",volume=\"photos\"");
+    node.metrics
+        .wait_for_value(&format!("heliofs_fuse_ahead_lost_total{{{labels}}}"), 0.0);
+    node.unpublish("photos#newer", &pod).unwrap();
+
+    let conflicts = cache.join("uuid/staging/conflicts");
+    fs::create_dir_all(&conflicts).unwrap();
+    fs::write(conflicts.join("1"), "rejected").unwrap();
+    node.metrics
+        .wait_for_value("heliofs_fuse_conflict_records{mount=\"ended\"}", 1.0);
+    node.metrics
+        .wait_for_value("heliofs_fuse_data_lost_total{mount=\"ended\"}", 0.0);
 }

@@ -15,12 +15,13 @@ use tonic::{Request, Status};
 use super::cache::explain;
 use super::plan::{self, FINALIZER, PROVISIONED_BY, Reclaim};
 use super::secrets::{self, DELETION_NAME, DELETION_NAMESPACE};
+use super::snapshots;
 use crate::controller::Service;
 use crate::status::{Outcome, internal};
 use crate::volume_id::fingerprint;
 use crate::wire::csi::controller_server::Controller;
 use crate::wire::csi::volume_capability::{AccessMode, AccessType, MountVolume, access_mode};
-use crate::wire::csi::volume_content_source::{Type, VolumeSource};
+use crate::wire::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
 use crate::wire::csi::{self, Empty};
 
 /// Each action reads its object again, because the cached copy may be out of date.
@@ -30,7 +31,7 @@ pub(super) struct Actions {
     pub(super) controller: Arc<Service>,
 }
 
-fn failed(doing: &'static str) -> impl FnOnce(kube::Error) -> Status {
+pub(super) fn failed(doing: &'static str) -> impl FnOnce(kube::Error) -> Status {
     move |error| internal(doing)(explain(&error))
 }
 
@@ -99,7 +100,7 @@ impl Actions {
         })
     }
 
-    /// The volume that the claim is to be a clone of. `secret` is the one for the new volume.
+    /// What the claim is to be a clone of. `secret` is the one for the new volume.
     async fn content_source(
         &self,
         claim: &PersistentVolumeClaim,
@@ -113,23 +114,37 @@ impl Actions {
         else {
             return Ok(None);
         };
-        let is_claim = wanted.kind == "PersistentVolumeClaim"
-            && wanted.api_group.as_deref().is_none_or(str::is_empty);
-        if !is_claim || wanted.namespace.is_some() && wanted.namespace != claim.namespace() {
-            return Err(Status::invalid_argument(
-                "the data source must be a PersistentVolumeClaim in the same namespace",
-            ));
-        }
-        let source = self.claims(claim).get(&wanted.name).await;
-        let source = source.map_err(failed("read the data source"))?;
-        let (volume, volume_id) = self.volume_of(&source).await?;
+        let is_local = wanted.namespace.is_none() || wanted.namespace == claim.namespace();
+        let group = wanted.api_group.as_deref().unwrap_or_default();
+        let (source, own_secret) = match (group, wanted.kind.as_str()) {
+            ("", "PersistentVolumeClaim") if is_local => {
+                let source = self.claims(claim).get(&wanted.name).await;
+                let source = source.map_err(failed("read the data source"))?;
+                let (volume, volume_id) = self.volume_of(&source).await?;
+                (
+                    Type::Volume(VolumeSource { volume_id }),
+                    secrets::of_volume(&volume),
+                )
+            }
+            (snapshots::GROUP, snapshots::SNAPSHOT) if is_local => {
+                let namespace = claim.namespace().unwrap_or_default();
+                let (snapshot_id, secret) =
+                    snapshots::source(self, &namespace, &wanted.name).await?;
+                (Type::Snapshot(SnapshotSource { snapshot_id }), secret)
+            }
+            _ => {
+                return Err(Status::invalid_argument(
+                    "the data source must be a claim or a VolumeSnapshot in the same namespace",
+                ));
+            }
+        };
         // With other credentials, the same handle may mean another directory.
-        if secrets::of_volume(&volume).as_ref() != secret {
+        if own_secret.as_ref() != secret {
             return Err(Status::invalid_argument(
                 "a clone must be provisioned with the same Secret as its source",
             ));
         }
-        let r#type = Some(Type::Volume(VolumeSource { volume_id }));
+        let r#type = Some(source);
         Ok(Some(csi::VolumeContentSource { r#type }))
     }
 

@@ -14,6 +14,8 @@ use serde::de::DeserializeOwned;
 
 /// The pause before the objects are listed again after an error.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The pause before a kind that the API server does not have is asked for again.
+const UNDEFINED_PAUSE: Duration = Duration::from_secs(60);
 /// The API server ends a watch after this many seconds.
 const WATCH_SECONDS: u32 = 240;
 /// A request that takes longer has lost its connection without notice.
@@ -64,6 +66,12 @@ impl<K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static> Cac
             let why = match tokio::time::timeout(REQUEST_TIMEOUT, step).await {
                 Ok(Ok(reached)) => {
                     version = reached;
+                    continue;
+                }
+                // The snapshot kinds exist only once somebody installs their definitions.
+                Ok(Err(kube::Error::Api(status))) if status.code == 404 => {
+                    *self.objects.lock() = Ok(Objects::new());
+                    tokio::time::sleep(UNDEFINED_PAUSE).await;
                     continue;
                 }
                 Ok(Err(error)) => explain(&error),

@@ -4,6 +4,9 @@
 //! the quota and a marker, which pods can therefore neither forge nor remove. The controller
 //! deletes, expands and clones only directories whose marker names their own path. `data` is
 //! created last and atomically, so a volume is complete exactly if it exists.
+//!
+//! A snapshot is a clone that no claim uses. Its marker has the limits of its source in place of a
+//! quota, which would raise alerts about a directory that cannot grow.
 
 use std::path::Path;
 
@@ -22,6 +25,7 @@ use tonic::Status;
 use crate::backend::{Backend, bytes};
 use crate::status::{Outcome, internal, status};
 use crate::volume_id::VolumeId;
+use crate::wire::csi;
 
 /// The last component of every provisioned volume's path.
 pub(super) const DATA: &str = "data";
@@ -35,6 +39,9 @@ struct Marker {
     directory: String,
     /// The directory that the volume was cloned from.
     source: Option<String>,
+    /// For a snapshot, the limits that its source had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    limits: Option<Limits>,
 }
 
 /// The capacity that a request accepts. 0 means no bound.
@@ -57,7 +64,7 @@ impl Capacity {
 }
 
 /// The limits of a volume. 0 means none.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize, PartialEq, Eq)]
 struct Limits {
     bytes: u64,
     inodes: u64,
@@ -90,6 +97,7 @@ pub(super) async fn create(
     let wanted = Marker {
         directory: id.directory(),
         source: source.map(VolumeId::directory),
+        limits: None,
     };
     let differs = |what| Status::already_exists(format!("{id} already exists with another {what}"));
     // The source may be gone by the time that a finished clone is requested again.
@@ -112,16 +120,89 @@ pub(super) async fn create(
     }
     let mut limits = Limits::of(capacity.quota());
     if let Some(source) = source {
-        let original = quota(backend, require(backend, source).await?.ino).await?;
-        limits.inodes = inherited_inodes(limits, &original);
-        let needed = original.bytes_max;
+        let original = limits_of(backend, &require(backend, source).await?).await?;
+        limits.inodes = inherited_inodes(limits, original);
+        let needed = original.bytes;
         if capacity.quota() != 0 && capacity.quota() < needed {
             return Err(Status::out_of_range(format!(
                 "a clone of {source} needs a capacity of at least {needed} bytes"
             )));
         }
     }
-    let outer = prepare(backend, id, &wanted).await?;
+    build(backend, id, &wanted, limits, source).await?;
+    Ok(capacity.quota())
+}
+
+/// Creates the snapshot `id` of `source`, unless it exists.
+pub(super) async fn snapshot(
+    backend: &Backend,
+    id: &VolumeId,
+    source: &VolumeId,
+) -> Outcome<csi::Snapshot> {
+    backend.require_writable("create a snapshot")?;
+    if backend.find(&id.path).await?.is_none() {
+        let wanted = Marker {
+            directory: id.directory(),
+            source: Some(source.directory()),
+            limits: Some(limits_of(backend, &require(backend, source).await?).await?),
+        };
+        build(backend, id, &wanted, Limits::default(), Some(source)).await?;
+    }
+    let snapshot = describe(backend, id).await?;
+    if snapshot.source_volume_id != source.to_string() {
+        return Err(Status::already_exists(format!(
+            "{id} already exists with another origin"
+        )));
+    }
+    Ok(snapshot)
+}
+
+/// The snapshot `id`, if it is complete.
+pub(super) async fn describe(backend: &Backend, id: &VolumeId) -> Outcome<csi::Snapshot> {
+    const NANOS_PER_SECOND: i64 = 1_000_000_000;
+    let outer = require(backend, id).await?;
+    let data = backend.subdirectory(outer.ino, DATA).await?;
+    let Some((data, marker)) = data.zip(marker(backend, outer.ino).await?) else {
+        return Err(Status::not_found(format!("{id} was deleted")));
+    };
+    Ok(csi::Snapshot {
+        size_bytes: marker
+            .limits
+            .unwrap_or_default()
+            .bytes
+            .try_into()
+            .unwrap_or(i64::MAX),
+        snapshot_id: id.to_string(),
+        source_volume_id: format!("{}{}", id.volume, marker.source.unwrap_or_default()),
+        creation_time: Some(csi::Timestamp {
+            seconds: data.btime / NANOS_PER_SECOND,
+            nanos: (data.btime % NANOS_PER_SECOND) as i32,
+        }),
+        ready_to_use: true,
+    })
+}
+
+/// The limits of a volume, or those that a snapshot has recorded.
+async fn limits_of(backend: &Backend, outer: &Outer) -> Outcome<Limits> {
+    if let Some(limits) = marker(backend, outer.ino).await?.and_then(|it| it.limits) {
+        return Ok(limits);
+    }
+    let quota = quota(backend, outer.ino).await?;
+    Ok(Limits {
+        bytes: quota.bytes_max,
+        inodes: quota.inodes_max,
+    })
+}
+
+/// Creates or completes the directories of a volume or a snapshot.
+async fn build(
+    backend: &Backend,
+    id: &VolumeId,
+    wanted: &Marker,
+    limits: Limits,
+    source: Option<&VolumeId>,
+) -> Outcome {
+    let outer = prepare(backend, id, wanted).await?;
     let filled = fill(backend, &outer, id, limits, source).await;
     // Kubernetes does not delete a volume whose creation has failed for good.
     if filled
@@ -131,13 +212,13 @@ pub(super) async fn create(
     {
         remove(backend, &outer).await?;
     }
-    filled.map(|()| capacity.quota())
+    filled
 }
 
 /// The inode limit of a clone or an expanded volume. It is never tighter than the original's,
 /// which an administrator may have raised, and which earlier releases did not set.
-fn inherited_inodes(limits: Limits, original: &v1::Quota) -> u64 {
-    match original.inodes_max {
+fn inherited_inodes(limits: Limits, original: Limits) -> u64 {
+    match original.inodes {
         0 => 0,
         inodes => inodes.max(limits.inodes),
     }
@@ -158,25 +239,25 @@ async fn prepare(backend: &Backend, id: &VolumeId, wanted: &Marker) -> Outcome<O
         }
     }
     let made = make_directory(backend, parent, name, 0o700).await?;
-    match marker(backend, made.ino).await? {
-        Some(found) if found == *wanted => {}
+    let is_own = match marker(backend, made.ino).await? {
+        // A snapshot's source may have been expanded since an interrupted attempt.
+        Some(found) => found.directory == wanted.directory && found.source == wanted.source,
         // An attempt was interrupted before it set the marker, or there was none.
-        None if made.size == 0 => {
-            let value = serde_json::to_vec(wanted).map_err(internal("encode the marker"))?;
-            let mark = Op::SetXattr(v1::SetXattr {
-                ino: made.ino,
-                name: bytes(MARKER),
-                value: value.into(),
-                ..v1::SetXattr::default()
-            });
-            backend.change(mark).await.map_err(status)?;
-        }
-        _ => {
-            return Err(Status::already_exists(format!(
-                "the directory `{name}` already exists with other content"
-            )));
-        }
+        None => made.size == 0,
+    };
+    if !is_own {
+        return Err(Status::already_exists(format!(
+            "the directory `{name}` already exists with other content"
+        )));
     }
+    let value = serde_json::to_vec(wanted).map_err(internal("encode the marker"))?;
+    let mark = Op::SetXattr(v1::SetXattr {
+        ino: made.ino,
+        name: bytes(MARKER),
+        value: value.into(),
+        ..v1::SetXattr::default()
+    });
+    backend.change(mark).await.map_err(status)?;
     Ok(Outer {
         parent,
         name: bytes(name),
@@ -262,8 +343,8 @@ async fn remove(backend: &Backend, outer: &Outer) -> Outcome {
 pub(super) async fn expand(backend: &Backend, id: &VolumeId, capacity: Capacity) -> Outcome<u64> {
     backend.require_writable("expand a volume")?;
     let outer = require(backend, id).await?;
-    let original = quota(backend, outer.ino).await?;
-    let mut limits = match original.bytes_max {
+    let original = limits_of(backend, &outer).await?;
+    let mut limits = match original.bytes {
         // It was created without a capacity, or restored from the trash.
         0 => Limits::of(capacity.quota()),
         quota if capacity.accepts(quota) => return Ok(quota),
@@ -274,7 +355,7 @@ pub(super) async fn expand(backend: &Backend, id: &VolumeId, capacity: Capacity)
         }
         _ => Limits::of(capacity.min),
     };
-    limits.inodes = inherited_inodes(limits, &original);
+    limits.inodes = inherited_inodes(limits, original);
     set_quota(backend, outer.ino, limits).await?;
     Ok(limits.bytes)
 }

@@ -1,4 +1,4 @@
-//! The files that belong to one mount: its secrets and its cache.
+//! The private directories and the secrets of a mount.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -7,8 +7,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use tempfile::NamedTempFile;
-
-use crate::serve::ignore_missing;
 
 /// Creates a directory that only this user can enter.
 pub(super) fn create_private(directory: &Path) -> io::Result<()> {
@@ -31,36 +29,4 @@ pub(super) fn write_secrets(directory: &Path, files: &BTreeMap<String, String>) 
         file.persist(path)?;
     }
     Ok(())
-}
-
-/// Removes a mount's cache directory, unless it has the only copy of rejected writes. Returns
-/// whether it is gone.
-pub(super) fn remove_cache(directory: &Path) -> io::Result<bool> {
-    if !directory.exists() {
-        return Ok(true);
-    }
-    for volume in fs::read_dir(directory)? {
-        let conflicts = fs::read_dir(volume?.path().join("staging/conflicts"));
-        if conflicts.is_ok_and(|mut entries| entries.next().is_some()) {
-            return Ok(false);
-        }
-    }
-    ignore_missing(fs::remove_dir_all(directory)).map(|()| true)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cache_is_removed_unless_it_has_rejected_writes() {
-        let cache = tempfile::tempdir().unwrap();
-        let conflicts = cache.path().join("uuid/staging/conflicts");
-        fs::create_dir_all(&conflicts).unwrap();
-        fs::write(conflicts.join("1"), "precious").unwrap();
-        assert!(!remove_cache(cache.path()).unwrap());
-        fs::remove_file(conflicts.join("1")).unwrap();
-        assert!(remove_cache(cache.path()).unwrap());
-        assert!(!cache.path().exists());
-    }
 }

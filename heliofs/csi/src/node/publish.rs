@@ -22,7 +22,7 @@ use crate::state_dir::StateDir;
 use crate::status::{Outcome, internal, status};
 use crate::volume_id::{VolumeId, fingerprint};
 use crate::wire::mounter::mounter_client::MounterClient;
-use crate::wire::mounter::{MountRequest, UnmountRequest};
+use crate::wire::mounter::{LimitsRequest, MountRequest, UnmountRequest};
 
 /// A checked request to publish a volume.
 pub(super) struct Publication {
@@ -43,6 +43,18 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
+    /// How many volumes with the default options the mounter admits. 0 means no known limit.
+    pub(super) async fn volumes_max(&self) -> Outcome<i64> {
+        let limit = match self.mounter.clone().get_limits(LimitsRequest {}).await {
+            Err(status) if status.code() == Code::Unimplemented => 0,
+            limits => limits.map_err(from_mounter)?.into_inner().memory_bytes,
+        };
+        if limit == 0 {
+            return Ok(0);
+        }
+        Ok((limit / memory_bytes(&self.options)?).max(1).cast_signed())
+    }
+
     pub(super) async fn publish(&self, wanted: &Publication) -> Outcome {
         let table = MountTable::read()?;
         if let Some(entry) = table.at(&wanted.target) {
@@ -129,6 +141,7 @@ impl Publisher {
             environment: wanted.credentials.environment(),
             memory_bytes: memory_bytes(&options)?,
             refresh_only,
+            handle: wanted.handle.clone(),
         };
         let mounted = self.mounter.clone().mount(request).await;
         mounted.map(drop).map_err(from_mounter)
