@@ -11,13 +11,14 @@ use heliofs_proto::ids::{
 use heliofs_proto::v1;
 
 use crate::change::{Change, Corruption, Touched};
-use crate::keys;
 use crate::limits::{CORE_LEVEL_MOUNTS, CORE_LEVEL_VERSIONS};
 use crate::ops::charge::Charges;
 use crate::records::{
-    CountersRecord, HeadRecord, Holder, InodeRecord, NameRecord, Record, SettingsRecord, Version,
+    CountersRecord, HeadRecord, Holder, InodeRecord, NameRecord, OrphanRecord, Record,
+    SettingsRecord, Version,
 };
 use crate::view::{Overlay, Remembered, View};
+use crate::{claims, keys};
 
 /// Why an op did not succeed.
 #[derive(Debug)]
@@ -101,6 +102,11 @@ impl<V: View> Txn<V> {
             self.overlay
                 .set(keys::counters(self.volume), Some(counters.encode()))?;
         }
+        if self.core_level >= claims::CORE_LEVEL {
+            claims::index_delegations(&mut self.overlay, self.volume)?;
+            let orphan = OrphanRecord { since: self.time };
+            claims::date_orphans(&mut self.overlay, self.volume, &orphan)?;
+        }
         let mut touched = self.touched;
         touched.sort_unstable();
         touched.dedup_by(|next, first| match (&*next, &mut *first) {
@@ -164,6 +170,11 @@ impl<V: View> Txn<V> {
 
     pub(crate) fn remove(&mut self, key: Bytes) -> Result<(), Corruption> {
         self.overlay.set(key, None)
+    }
+
+    /// Removes a record whose value a scan has just returned, without reading it again.
+    pub(crate) fn remove_scanned(&mut self, key: Bytes, value: Bytes) {
+        self.overlay.remove_scanned(key, value);
     }
 
     pub(crate) fn scan(

@@ -188,6 +188,19 @@ impl<V: View> Overlay<V> {
         self.changes.entry(key).or_insert(Slot { old, new }).new = None;
     }
 
+    /// The records in a half-open range that were set so far.
+    pub(crate) fn changes_in(&self, (from, to): (Bytes, Bytes)) -> Vec<Change> {
+        let change = |(key, slot): (&Bytes, &Slot)| Change {
+            key: key.clone(),
+            old: slot.old.clone(),
+            new: slot.new.clone(),
+        };
+        self.changes
+            .range::<Bytes, _>(from..to)
+            .map(change)
+            .collect()
+    }
+
     /// Records that were set so far.
     pub fn changed(&self) -> usize {
         self.changes.len()

@@ -379,6 +379,7 @@ impl Leader {
             wake.and(soft.settle(session, now))
         };
         volume.returned();
+        self.log_notes(volume);
         self.hub.wake(volume, wake);
         Ok(Some(stream))
     }

@@ -3,13 +3,15 @@
 //! - `reign`: makes the soft state when a term begins, runs the drivers, drops all when it ends
 //! - [`reap`]: removes orphans that nobody has open; [`work`]: goes on with erasures and tree removals
 //! - [`expiry`]: ends sessions that are silent
+//! - `survey`: finds orphans that no absent session can have open
 //!
-//! Drivers share the log with clients. Each has little under way at once and rests as long as it worked, so that they never
-//! take more than half of what the log can do.
+//! Drivers share the log with clients. Each has little under way at once. While other commands use
+//! the log, it rests as long as it worked, so that it takes at most half of what the log can do.
 
 pub mod expiry;
 pub mod reap;
 mod reign;
+pub(crate) mod survey;
 pub mod work;
 
 use std::time::{Duration, Instant};

@@ -1,10 +1,14 @@
 //! Gets the data of every mount in: what programs have written and closed there, and the cluster does not know of.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
+use meta_core::Corruption;
 
+use crate::delegations::Whose;
 use crate::hub::VolumeSessions;
 
 /// How often it is looked whether all have answered.
@@ -25,6 +29,50 @@ pub async fn store_all(
         if unstored.is_empty() || fails || now >= until {
             return (call, unstored);
         }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Like [`store_all`], before a tree or the volume is copied. A silent mount without a delegation
+/// there is not waited for. The set of awaited mounts only shrinks, so later failures cost nothing.
+///
+/// Errors: the records are damaged.
+pub async fn store_for_copy(
+    volume: &VolumeSessions,
+    ask: &v1::StoreAll,
+    until: Instant,
+) -> Result<v1::StoredAll, Corruption> {
+    let call = volume.soft().begin_call(ask.call);
+    let top = if ask.below == 0 {
+        Ino::ROOT.0
+    } else {
+        ask.below
+    };
+    let mut awaited: HashSet<u64> = ask.sessions.iter().copied().collect();
+    let mut checked = HashSet::new();
+    loop {
+        let now = Instant::now();
+        let wanted = |session: u64| awaited.is_empty() || awaited.contains(&session);
+        let mut left = volume.soft().unstored_among(call, wanted, now);
+        let fails = left.iter().any(|(_, mount)| mount.files > 0);
+        let mut lapsed = volume.lapsed(left.iter().map(|it| it.0).collect());
+        lapsed.retain(|session| !fails && checked.insert(*session));
+        for session in lapsed {
+            // A revoked delegation counts too, because its data may still come.
+            let held = volume.delegations(Whose::Only(session), &[top]).await?;
+            if held.is_empty() {
+                left.retain(|it| it.0 != session);
+            }
+        }
+        if left.is_empty() || fails || now >= until {
+            let (sessions, unstored) = left.into_iter().unzip();
+            return Ok(v1::StoredAll {
+                call,
+                sessions,
+                unstored,
+            });
+        }
+        awaited = left.iter().map(|it| it.0).collect();
         tokio::time::sleep(LOOK).await;
     }
 }

@@ -1,8 +1,9 @@
 //! The time after a node became leader in which it must not act on what it does not know yet. Pure: time is an argument.
 //!
 //! Opens and locks are the leader's memory; a new leader learns them as sessions come back. Until every session of the
-//! replicated records came back, or one session time-out has passed, it reaps nothing, expires nobody and grants no new
-//! lock. Orphans also rest while a session is silent whose holds were passed over: it need not have told of opens under them.
+//! replicated records came back, or one session time-out has passed, it has only the replicated claims and the
+//! survey to tell which locks it may grant and which orphans it may reap. Orphans also rest while a session is silent whose
+//! holds were passed over: it need not have told of opens under them.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -61,16 +62,26 @@ impl Grace {
         self.awaited.contains(&session)
     }
 
-    /// New locks may be granted and sessions expire.
+    /// Any lock may be granted.
     pub fn is_over(&self, now: Instant) -> bool {
         self.awaited.is_empty() || now >= self.began + self.timeout
     }
 
     /// Orphans that nobody holds may be reaped.
     pub fn may_reap(&self, now: Instant) -> bool {
-        self.is_over(now)
-            && self.passed_over.is_empty()
-            && now >= self.settled + ORPHANS_REST.min(self.timeout)
+        self.is_over(now) && self.passed_over.is_empty() && self.has_rested(now)
+    }
+
+    /// The sessions that have come back have reported all that they have open.
+    pub(crate) fn has_rested(&self, now: Instant) -> bool {
+        now >= self.settled + ORPHANS_REST.min(self.timeout)
+    }
+
+    /// The sessions that may have files open without having said so.
+    pub(crate) fn absent(&self) -> Vec<u64> {
+        let mut absent = Vec::from_iter(self.awaited.union(&self.passed_over).copied());
+        absent.sort_unstable();
+        absent
     }
 
     /// Until when a session that did not come back may trust what an earlier leader told it; `None`: no longer, or none such is

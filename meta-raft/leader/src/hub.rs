@@ -22,8 +22,9 @@ use crate::reads::{self, Answer};
 use crate::soft::confirming::Outdates;
 use crate::soft::{Soft, Telling, Wake};
 
-/// Inodes per volume of which it is remembered who was told about them: about 100 bytes each.
-const INODES_TOLD_MAX: NonZeroUsize = NonZeroUsize::new(500_000).expect("the number is not 0");
+/// Inodes per volume of which it is remembered who caches them. Each takes about 200 bytes, and up
+/// to a byte more for each client.
+pub const INODES_TOLD_MAX: NonZeroUsize = NonZeroUsize::new(1 << 20).expect("the number is not 0");
 
 /// Sessions read from the records at once.
 const SESSIONS_PAGE: usize = 1000;
@@ -59,7 +60,10 @@ pub struct VolumeSessions {
     caches_known: AtomicBool,
     /// A session came back.
     returned: Notify,
-    lease: Duration,
+    /// A command with notes about sessions has ended.
+    pub(crate) noted: Notify,
+    pub(crate) records: Arc<dyn Records>,
+    pub(crate) lease: Duration,
     /// There may be an orphan to reap.
     pub(crate) reap_wanted: AtomicBool,
     /// There may be erasures or tree removals to go on with.
@@ -109,7 +113,7 @@ impl VolumeSessions {
             Outdates::ByPath | Outdates::IfReplacing => None,
         };
         let confirmed = self.soft().ask_to_confirm(by, outdated, Instant::now());
-        confirmed.await;
+        confirmed.passed().await;
     }
 
     /// Waits until no read under a lease can miss the commands up to `position`.
@@ -117,7 +121,7 @@ impl VolumeSessions {
         self.until_seen(position).await;
         let (barrier, began) = {
             let soft = self.soft();
-            (soft.read_leases.before_all(Instant::now()), soft.began())
+            (soft.grants.before_all(Instant::now()), soft.began())
         };
         // A mirror's records name no sessions, so those of an earlier leader are not known.
         tokio::time::sleep_until((began + self.lease).into()).await;
@@ -195,6 +199,7 @@ struct Shared {
     /// The term this node leads with its soft state in place.
     reign: watch::Sender<Option<u64>>,
     streams: AtomicU64,
+    tracked_max: Mutex<NonZeroUsize>,
     allowances: Allowances,
     reap: Notify,
     work: Notify,
@@ -217,12 +222,19 @@ impl Hub {
                 volumes: RwLock::default(),
                 reign: watch::Sender::new(None),
                 streams: AtomicU64::new(1),
+                tracked_max: Mutex::new(INODES_TOLD_MAX),
                 allowances: Allowances::new(),
                 reap: Notify::new(),
                 work: Notify::new(),
                 volumes_changed: Notify::new(),
             }),
         }
+    }
+
+    /// Replaces [`INODES_TOLD_MAX`] in later terms, for simulations. Half of it must hold the
+    /// inodes of all responses that are on their way.
+    pub fn set_tracked_inodes_max(&self, max: NonZeroUsize) {
+        *self.shared.tracked_max.lock() = max;
     }
 
     /// What it was made over.
@@ -253,7 +265,7 @@ impl Hub {
     /// must hold every session of earlier terms.
     pub fn begin(&self, term: u64, began: Instant) -> Result<(), Corruption> {
         for volume in self.shared.records.volumes() {
-            let volume = self.make(VolumeId(volume.id), began)?;
+            let volume = self.make(VolumeId(volume.id), began, true)?;
             // Whatever earlier leaders left.
             let wake = Wake {
                 reap: true,
@@ -278,7 +290,7 @@ impl Hub {
         if self.shared.reign.borrow().is_none() || self.shared.records.volume(id).is_none() {
             return Ok(None);
         }
-        let made = self.make(id, Instant::now())?;
+        let made = self.make(id, Instant::now(), false)?;
         // It was created, or came here from another region, where everything was stored before.
         made.soft().expect_nothing();
         if self.shared.reign.borrow().is_none() {
@@ -289,7 +301,12 @@ impl Hub {
         Ok(Some(made))
     }
 
-    fn make(&self, id: VolumeId, began: Instant) -> Result<Arc<VolumeSessions>, Corruption> {
+    fn make(
+        &self,
+        id: VolumeId,
+        began: Instant,
+        was_led_here: bool,
+    ) -> Result<Arc<VolumeSessions>, Corruption> {
         let records = &self.shared.records;
         let mirror = records.mirror(id);
         let known = match &mirror {
@@ -298,8 +315,15 @@ impl Hub {
             _ => records.snapshot_view(|view| known_sessions(view, id))?,
         };
         let grace = Grace::new(known.iter().copied(), began, self.shared.timings.timeout);
-        let mut soft = Soft::new(&known, grace, INODES_TOLD_MAX);
+        let mut soft = Soft::new(&known, grace, *self.shared.tracked_max.lock());
         soft.of_mirror(mirror.is_some());
+        if mirror.is_none() {
+            records.snapshot_view(|view| {
+                // No lock may be granted before it is known whether it needs a claim.
+                soft.saw_settings(query::settings(view, id)?);
+                soft.inherit(view, id, &self.shared.timings, was_led_here)
+            })?;
+        }
         let made = Arc::new(VolumeSessions {
             id,
             load: mirror.map_or(0, |mirror| mirror.load),
@@ -307,6 +331,8 @@ impl Hub {
             seen: watch::Sender::new(0),
             caches_known: AtomicBool::new(false),
             returned: Notify::new(),
+            noted: Notify::new(),
+            records: Arc::clone(records),
             lease: self.shared.timings.lease,
             reap_wanted: AtomicBool::new(false),
             work_wanted: AtomicBool::new(false),

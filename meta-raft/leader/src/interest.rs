@@ -3,21 +3,21 @@
 //! Told is remembered per inode (attributes, content, extended attributes) and per directory (entries: any name, found or
 //! not). An inode's bit is dropped when its invalidation is sent; interest in a directory's entries stays, since an
 //! invalidation names one entry and the others may still be cached. Memory is bounded: the inode that was longest not told
-//! is forgotten, and everybody who was told is sent an invalidation for all of it.
+//! is forgotten, and everybody who was told hears that it is no longer tracked.
 //!
-//! A stream that resumes a session follows everything for a while: what the session was told on an earlier stream, perhaps by
+//! A stream that resumes a session may follow everything for a while: what the session was told on an earlier stream, perhaps by
 //! another node, is not known here, and a kernel behind it may still go by it.
 
-use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use heliofs_proto::v1;
-use lru::LruCache;
 use meta_core::Touched;
 
-/// A stream: a session's attachment to this node. A new stream of the same session starts with nothing told.
+use crate::grants::table::{Holders, Table};
+
+/// A stream: a session's attachment to this node.
 pub type StreamId = u64;
 
 /// Kinds of knowledge about an inode, as bits.
@@ -35,7 +35,18 @@ impl What {
     pub const ENTRIES: Self = Self(8);
     pub(crate) const ALL: Self =
         Self(Self::ATTR.0 | Self::CONTENT.0 | Self::XATTR.0 | Self::ENTRIES.0);
-    const NONE: Self = Self(0);
+    /// The read lease, which is recalled instead of invalidated.
+    pub(crate) const LEASE: Self = Self(16);
+    pub(crate) const ANY: Self = Self::ALL.and(Self::LEASE);
+    pub(crate) const NONE: Self = Self(0);
+
+    pub(crate) fn kind(bit: usize) -> Self {
+        Self(1 << bit)
+    }
+
+    pub(crate) fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
 
     /// Both.
     #[must_use]
@@ -43,11 +54,11 @@ impl What {
         Self(self.0 | other.0)
     }
 
-    fn and_if(self, is_so: bool, other: Self) -> Self {
+    pub(crate) fn and_if(self, is_so: bool, other: Self) -> Self {
         if is_so { self.and(other) } else { self }
     }
 
-    fn has(self, other: Self) -> bool {
+    pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 }
@@ -61,23 +72,30 @@ pub struct Told {
     pub what: What,
 }
 
-struct Holder {
-    stream: StreamId,
-    what: What,
-    /// When it was told last, by [`Interest::clock`].
-    told_ms: u32,
-    /// It was sent "all names" since, and still counts as told: the next change says that once more, and no more.
+/// How an inode has been used lately. It decides only how much is sent, never whether.
+#[derive(Default)]
+pub(crate) struct Usage {
+    /// Who was told last, and when by [`Interest::clock`], oldest first.
+    askers: Vec<(StreamId, u32)>,
+    /// Changes of entries that were sent to a crowd since it was last dropped.
+    fanned_out: u8,
+    /// All but the askers were sent "all names", and still count as told: the next change says that once more, and no more.
     has_dropped: bool,
 }
 
-impl Holder {
-    fn new(stream: StreamId, what: What, told_ms: u32) -> Self {
-        Self {
-            stream,
-            what,
-            told_ms,
-            has_dropped: false,
+impl Usage {
+    fn asked_at(&self, stream: StreamId) -> Option<u32> {
+        Some(self.askers.iter().find(|it| it.0 == stream)?.1)
+    }
+
+    /// Counts a change of entries. Returns whether all but the askers lose their interest with it.
+    fn sheds(&mut self, holders: usize) -> bool {
+        self.fanned_out += u8::from(holders > CROWD);
+        let sheds = std::mem::take(&mut self.has_dropped) || self.fanned_out >= FAN_OUTS_MAX;
+        if sheds {
+            self.fanned_out = 0;
         }
+        sheds
     }
 }
 
@@ -173,16 +191,20 @@ impl Effects {
 
 /// Who was told what, of one volume.
 pub struct Interest {
-    inodes: LruCache<u64, Vec<Holder>>,
-    streams: HashSet<StreamId>,
+    pub(crate) table: Table<Usage>,
     /// Streams that are sent every change until then.
     followers: Vec<(StreamId, Instant)>,
     /// Of the term, at the last [`Interest::tick`].
     age: Duration,
 }
 
-/// Each time an inode's holders reach a multiple of this, those whose stream ended are dropped.
-const PRUNE_EVERY: usize = 64;
+/// Clients of which it is remembered when they asked about an inode.
+const ASKERS_MAX: usize = 8;
+
+/// A directory with more holders than this sends each of them at most [`FAN_OUTS_MAX`] changes for
+/// one request. Otherwise a fleet that publishes into one directory would cause quadratic traffic.
+const CROWD: usize = 2 * ASKERS_MAX;
+const FAN_OUTS_MAX: u8 = 16;
 
 /// A client that was told of a directory within this time is at work in it.
 const ACTIVE_MS: u32 = 1500;
@@ -190,12 +212,8 @@ const ACTIVE_MS: u32 = 1500;
 impl Interest {
     /// Remembers at most `inodes_max` inodes.
     pub fn new(inodes_max: NonZeroUsize) -> Self {
-        // Not `LruCache::new`, which allocates for the bound at once.
-        let mut inodes = LruCache::unbounded();
-        inodes.resize(inodes_max);
         Self {
-            inodes,
-            streams: HashSet::new(),
+            table: Table::new(inodes_max),
             followers: Vec::new(),
             age: Duration::ZERO,
         }
@@ -213,11 +231,11 @@ impl Interest {
 
     /// Whether another stream than `by` was told of the inode `within` this time before the last tick.
     pub fn is_asked_about(&self, ino: u64, by: StreamId, within: Duration) -> bool {
-        let mut holders = self.inodes.peek(&ino).into_iter().flatten();
-        holders.any(|holder| {
-            holder.stream != by
-                && self.streams.contains(&holder.stream)
-                && u128::from(self.clock().wrapping_sub(holder.told_ms)) <= within.as_millis()
+        let mut askers = self.table.usage(ino).into_iter().flat_map(|it| &it.askers);
+        askers.any(|&(stream, at)| {
+            stream != by
+                && self.table.get(stream, ino).has(What::ALL)
+                && u128::from(self.clock().wrapping_sub(at)) <= within.as_millis()
         })
     }
 
@@ -229,33 +247,40 @@ impl Interest {
         by: Option<StreamId>,
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
-        let mut send = |stream, what| {
-            if Some(stream) != by && self.streams.contains(&stream) {
+        let followers = self.followers.iter().map(|it| (it.0, What::ALL));
+        for (stream, what) in followers.chain(self.table.holders(ino, What::ALL)) {
+            if Some(stream) != by {
                 send(stream, everything(ino, what));
             }
-        };
-        for (stream, _) in &self.followers {
-            send(*stream, What::ALL);
         }
-        for holder in self.inodes.peek_mut(&ino).into_iter().flatten() {
-            send(holder.stream, holder.what);
-            holder.has_dropped = Some(holder.stream) != by;
+        if let Some(usage) = self.table.usage_mut(ino) {
+            usage.askers.retain(|it| Some(it.0) == by);
+            usage.has_dropped = true;
         }
     }
 
     /// A stream begins.
     pub fn begin(&mut self, stream: StreamId) {
-        self.streams.insert(stream);
+        self.table.begin(stream);
     }
 
     /// The stream is sent every change until then, whether it was told or not.
     pub fn follow_all(&mut self, stream: StreamId, until: Instant) {
+        self.followers.retain(|it| it.0 != stream);
         self.followers.push((stream, until));
+    }
+
+    pub(crate) fn followers(&self) -> usize {
+        self.followers.len()
+    }
+
+    pub(crate) fn expire_followers(&mut self, now: Instant) {
+        self.followers.retain(|(_, until)| now < *until);
     }
 
     /// A stream ended. What it was told is dropped when it is met: walking through all inodes would hold up everybody.
     pub fn end(&mut self, stream: StreamId) {
-        self.streams.remove(&stream);
+        self.table.end(stream);
         self.followers.retain(|(follower, _)| *follower != stream);
     }
 
@@ -266,27 +291,25 @@ impl Interest {
         told: Told,
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
+        let (ino, holders) = self.grant(stream, told).unwrap_or_default();
+        for (holder, what) in holders {
+            send(holder, untracked(ino, what));
+        }
+    }
+
+    /// Like [`Interest::tell`], but returns what had to be forgotten.
+    pub(crate) fn grant(&mut self, stream: StreamId, told: Told) -> Option<(u64, Holders)> {
         let clock = self.clock();
-        if let Some(holders) = self.inodes.get_mut(&told.ino) {
-            match holders.iter_mut().find(|holder| holder.stream == stream) {
-                Some(holder) => *holder = Holder::new(stream, holder.what.and(told.what), clock),
-                None => {
-                    if holders.len() % PRUNE_EVERY == 0 {
-                        holders.retain(|holder| self.streams.contains(&holder.stream));
-                    }
-                    holders.push(Holder::new(stream, told.what, clock));
-                }
+        let evicted = self.table.grant(stream, told.ino, told.what);
+        if let Some(Usage { askers, .. }) = self.table.usage_mut(told.ino) {
+            askers.retain(|it| it.0 != stream);
+            if askers.len() == ASKERS_MAX {
+                askers.remove(0);
             }
-            return;
+            askers.reserve_exact(1);
+            askers.push((stream, clock));
         }
-        let holders = vec![Holder::new(stream, told.what, clock)];
-        if let Some((ino, holders)) = self.inodes.push(told.ino, holders) {
-            for holder in holders {
-                if self.streams.contains(&holder.stream) {
-                    send(holder.stream, everything(ino, holder.what));
-                }
-            }
-        }
+        evicted
     }
 
     /// Sends invalidations of a command's effects to all streams but `by`, which made the change. `crowded` streams are sent
@@ -300,41 +323,44 @@ impl Interest {
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
         let clock = self.clock();
-        self.followers.retain(|(_, until)| now < *until);
+        self.expire_followers(now);
         for (ino, effect) in &effects.0 {
-            for (stream, _) in &self.followers {
-                let mut follower = Holder::new(*stream, What::ALL, 0);
-                if Some(*stream) != by
-                    && let Some(message) = invalidate(*ino, effect, &mut follower, crowded(*stream))
-                {
-                    send(*stream, message);
+            for &(stream, _) in self.followers.iter().filter(|it| Some(it.0) != by) {
+                if let Some((message, _)) = invalidate(*ino, effect, What::ALL, crowded(stream)) {
+                    send(stream, message);
                 }
             }
-            let Some(holders) = self.inodes.peek_mut(ino) else {
+            let has_names = !effect.names.is_empty();
+            let holders = self
+                .table
+                .holders(*ino, effect.what.and_if(has_names, What::ENTRIES));
+            let Some(usage) = self.table.usage_mut(*ino) else {
                 continue;
             };
-            holders.retain_mut(|holder| {
-                if !self.streams.contains(&holder.stream) {
-                    return false;
-                }
-                if Some(holder.stream) != by
-                    && let Some(mut message) =
-                        invalidate(*ino, effect, holder, crowded(holder.stream))
-                    && !self.followers.iter().any(|(it, _)| *it == holder.stream)
-                {
+            let sheds = has_names && usage.sheds(holders.len());
+            let mut lost = Vec::new();
+            for (stream, what) in holders.into_iter().filter(|it| Some(it.0) != by) {
+                let asked = usage.asked_at(stream);
+                let at_once = sheds && asked.is_none() || crowded(stream);
+                let Some((mut message, mut outdated)) = invalidate(*ino, effect, what, at_once)
+                else {
+                    continue;
+                };
+                if self.followers.iter().any(|it| it.0 == stream) {
+                    // It was sent the names above, and still caches the others.
+                    outdated = outdated.without(What::ENTRIES);
+                } else {
                     // A client that is at work in the directory would ask for them at once.
-                    let is_active = clock.wrapping_sub(holder.told_ms) < ACTIVE_MS;
+                    let is_active = asked.is_some_and(|at| clock.wrapping_sub(at) < ACTIVE_MS);
                     if is_active && message.attr && !message.all_names && effect.current.is_some() {
                         message.current = effect.current;
-                        holder.what = holder.what.and(What::ATTR);
+                        outdated = outdated.without(What::ATTR);
                     }
-                    send(holder.stream, message);
+                    send(stream, message);
                 }
-                holder.what != What::NONE
-            });
-            if holders.is_empty() {
-                self.inodes.pop(ino);
+                lost.push((stream, outdated));
             }
+            self.table.revoke(*ino, lost);
         }
     }
 
@@ -347,12 +373,8 @@ impl Interest {
         mut send: impl FnMut(v1::Invalidation),
     ) {
         for (ino, effect) in &effects.0 {
-            let mut holders = self.inodes.peek(ino).into_iter().flatten();
-            let Some(Holder { what, .. }) = holders.find(|holder| holder.stream == stream) else {
-                continue;
-            };
-            let mut told = Holder::new(stream, *what, 0);
-            if let Some(message) = invalidate(*ino, effect, &mut told, false) {
+            let what = self.table.get(stream, *ino);
+            if let Some((message, _)) = invalidate(*ino, effect, what, false) {
                 // Another reply may already have shown the client this change.
                 send(v1::Invalidation {
                     exact: false,
@@ -364,12 +386,12 @@ impl Interest {
 
     /// Number of inodes that somebody was told about.
     pub fn len(&self) -> usize {
-        self.inodes.len()
+        self.table.len()
     }
 
     /// Nobody was told anything.
     pub fn is_empty(&self) -> bool {
-        self.inodes.is_empty()
+        self.len() == 0
     }
 }
 
@@ -387,23 +409,31 @@ pub fn everything(ino: u64, what: What) -> v1::Invalidation {
     }
 }
 
-/// What the holder has to be sent for the effect, if anything. It is no longer told of what it is to forget as a whole.
+/// Says that a holder will not hear of changes of the inode any more, although it has not changed.
+pub(crate) fn untracked(ino: u64, what: What) -> v1::Invalidation {
+    v1::Invalidation {
+        untracked: true,
+        ..everything(ino, what)
+    }
+}
+
+/// What the holder of `what` has to be sent for the effect, if anything, and what it then forgets
+/// as a whole. `at_once`: it is to drop all names instead of those that changed.
 fn invalidate(
     ino: u64,
     effect: &Effect,
-    holder: &mut Holder,
-    crowded: bool,
-) -> Option<v1::Invalidation> {
-    let names = holder.what.has(What::ENTRIES) && !effect.names.is_empty();
-    let all_names = names && (crowded || holder.has_dropped);
-    let outdated = What(holder.what.0 & effect.what.0).and_if(all_names, What::ENTRIES);
-    holder.what.0 &= !outdated.0;
+    what: What,
+    at_once: bool,
+) -> Option<(v1::Invalidation, What)> {
+    let names = what.has(What::ENTRIES) && !effect.names.is_empty();
+    let all_names = names && at_once;
+    let outdated = What(what.0 & effect.what.0).and_if(all_names, What::ENTRIES);
     let mut message = everything(ino, outdated);
     if names && !all_names {
         message.names = effect.names.clone();
         message.exact = true;
     }
-    (names || outdated != What::NONE).then_some(message)
+    (names || outdated != What::NONE).then_some((message, outdated))
 }
 
 #[cfg(test)]

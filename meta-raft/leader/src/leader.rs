@@ -1,5 +1,6 @@
 //! The parts that sessions and drivers work with.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::ids::NodeId;
@@ -7,10 +8,12 @@ use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 use tokio::sync::watch;
 
+use crate::claims::Written;
 use crate::damage::Damage;
 use crate::hub::{Hub, VolumeSessions};
 use crate::leadership::Leadership;
-use crate::{Node, Records};
+use crate::outbox::LEASE_SLACK;
+use crate::{Node, ProposeError, Records};
 
 /// Serves sessions in each term that its node leads: run [`Leader::reign`], and give streams to [`Leader::attach`].
 pub struct Leader {
@@ -41,6 +44,7 @@ impl Leader {
         let logged = ended.chunks(HOLDS_PER_COMMAND_MAX).map(async |holds| {
             let op = Op::Yielded(v1::Yield {
                 grants: holds.to_vec(),
+                ..Default::default()
             });
             let outcome = self.node.propose(volume.id, op).await.map(|it| it.error());
             if !matches!(outcome, Ok(FsError::None)) {
@@ -49,6 +53,84 @@ impl Leader {
             }
         });
         futures::future::join_all(logged).await;
+    }
+
+    /// Starts to log the queued notes about sessions, unless that is under way.
+    pub(crate) fn log_notes(self: &Arc<Self>, volume: &Arc<VolumeSessions>) {
+        if !volume.soft().claims.begin_writing() {
+            return;
+        }
+        let (leader, volume) = (Arc::clone(self), Arc::clone(volume));
+        tokio::spawn(async move {
+            loop {
+                let notes = volume.soft().claims.take_notes();
+                if notes.is_empty() {
+                    break;
+                }
+                let outcome = leader.write_notes(&volume, notes.clone()).await;
+                volume.soft().notes_written(&notes, outcome, Instant::now());
+                volume.noted.notify_waiters();
+            }
+        });
+    }
+
+    async fn write_notes(&self, volume: &VolumeSessions, notes: Vec<v1::SessionNote>) -> Written {
+        if volume.soft().is_over() {
+            return Written::Unknown;
+        }
+        let op = Op::Yielded(v1::Yield {
+            notes,
+            ..Default::default()
+        });
+        match self.node.propose(volume.id, op).await.map(|it| it.error()) {
+            Ok(FsError::None) => Written::Committed,
+            Err(ProposeError::Fenced(_)) => Written::Fenced,
+            outcome => {
+                tracing::debug!(?outcome, "notes about sessions were not committed");
+                Written::Unknown
+            }
+        }
+    }
+
+    /// Waits until the records no longer call a session silent that has been heard. A lease that it
+    /// got before that would not keep the next leader from counting on.
+    pub(crate) async fn log_contact(self: &Arc<Self>, volume: &Arc<VolumeSessions>, session: u64) {
+        loop {
+            let noted = volume.noted.notified();
+            if !volume.soft().claims.is_resetting(session) {
+                return;
+            }
+            self.log_notes(volume);
+            noted.await;
+        }
+    }
+
+    /// Ends a session whose client may still be running, which frees its locks, delegations and
+    /// open files. Its stream is closed at once, but it ends only when its lease has expired, because
+    /// the client may use its caches until then. Returns `false` if there is no such session.
+    ///
+    /// Errors: it is not known whether the session has ended. Ask the current leader again.
+    pub async fn evict(
+        self: &Arc<Self>,
+        volume: &Arc<VolumeSessions>,
+        session: u64,
+    ) -> Result<bool, ProposeError> {
+        let Some(heard) = volume.soft().begin_eviction(session, Instant::now()) else {
+            return Ok(false);
+        };
+        let (leader, volume) = (Arc::clone(self), Arc::clone(volume));
+        // A session that is marked as ending never expires, so this must outlive the caller.
+        let ended = tokio::spawn(async move {
+            tokio::time::sleep_until((heard + volume.lease + LEASE_SLACK).into()).await;
+            if !volume.soft().is_over() {
+                leader.end_session(&volume, session).await;
+            }
+            !volume.soft().knows(session)
+        });
+        match ended.await {
+            Ok(true) => Ok(true),
+            Ok(false) | Err(_) => Err(ProposeError::Unknown),
+        }
     }
 
     /// Ends a session that is marked as ending: by a command, whose application drops the soft state on the way.

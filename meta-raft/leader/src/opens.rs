@@ -97,12 +97,15 @@ impl Opens {
         number
     }
 
-    /// The inodes that sessions other than this one have open.
-    pub(crate) fn of_others(&self, session: u64) -> Vec<u64> {
-        let others = self.sessions.iter().filter(|(id, _)| **id != session);
-        others
-            .flat_map(|(_, opens)| opens.inos.keys().copied())
-            .collect()
+    /// The inodes that a session has open.
+    pub(crate) fn of(&self, session: u64) -> impl Iterator<Item = u64> {
+        let opens = self.sessions.get(&session).into_iter();
+        opens.flat_map(|opens| opens.inos.keys().copied())
+    }
+
+    /// The inodes that somebody has open, or has just created.
+    pub(crate) fn inos(&self) -> impl Iterator<Item = u64> {
+        self.holders.keys().copied()
     }
 
     /// The number of the session's registration; 0: its hello named it, or there is none.

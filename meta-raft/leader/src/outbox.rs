@@ -3,30 +3,26 @@
 //! A frame's invalidations come before its responses and its recalls behind them, so an invalidation behind a response starts a
 //! new frame, and so does a response behind a recall.
 
-mod unconfirmed;
-
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::Stream;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
-pub(crate) use self::unconfirmed::Cached;
-use self::unconfirmed::Unconfirmed;
 use crate::allowance::Account;
 use crate::confined::Confined;
 
 /// How much longer than its lease a client may use a name: a kernel starts an entry's timeout only
 /// when the thread that asked runs again.
-const LEASE_SLACK: Duration = Duration::from_millis(250);
+pub(crate) const LEASE_SLACK: Duration = Duration::from_millis(250);
 
 /// A frame is closed when it holds this many bytes: far below the largest gRPC message, above which batching gains nothing.
 const FRAME_BYTES_TARGET: usize = 256 << 10;
@@ -103,7 +99,7 @@ pub struct Outbox {
     /// Of a stream that is shown a pinned position.
     held: Option<Arc<Mutex<Held>>>,
     /// Present if the client confirms invalidations.
-    unconfirmed: Option<Arc<Mutex<Unconfirmed>>>,
+    name_lifetime: Option<Duration>,
 }
 
 /// Invalidations of what a stream is not shown yet.
@@ -154,7 +150,7 @@ pub fn outbox() -> (Outbox, Frames) {
         sender,
         waiting,
         held: None,
-        unconfirmed: None,
+        name_lifetime: None,
     };
     (outbox, frames)
 }
@@ -179,56 +175,17 @@ impl Outbox {
     }
 
     /// For a client that caches names for up to `lease`, and confirms invalidations when asked.
-    pub(crate) fn confirming(self, lease: Duration) -> Self {
-        let unconfirmed = Unconfirmed::new(lease + LEASE_SLACK, Instant::now());
+    #[must_use]
+    pub fn confirming(self, lease: Duration) -> Self {
         Self {
-            unconfirmed: Some(Arc::new(Mutex::new(unconfirmed))),
+            name_lifetime: Some(lease + LEASE_SLACK),
             ..self
         }
     }
 
     /// How long such a client may use a cached name after it was last heard.
     pub(crate) fn name_lifetime(&self) -> Option<Duration> {
-        Some(self.unconfirmed.as_ref()?.lock().lifetime())
-    }
-
-    /// Asks for a confirmation for each of `outdated` (`None`: all names) that may be in use.
-    pub(crate) fn ask_to_confirm(
-        &self,
-        outdated: Option<&[Cached]>,
-        now: Instant,
-    ) -> Vec<oneshot::Receiver<()>> {
-        let Some(unconfirmed) = &self.unconfirmed else {
-            return Vec::new();
-        };
-        let ask = |&cached: &Cached| {
-            let (Cached::Names(ino) | Cached::Permissions(ino)) = cached;
-            let (confirm, confirmed) = unconfirmed.lock().request(cached, now)?;
-            let request = v1::Invalidation {
-                ino,
-                confirm,
-                attr: matches!(cached, Cached::Permissions(_)),
-                ..Default::default()
-            };
-            self.send_now(Outgoing::Invalidation(request));
-            Some(confirmed)
-        };
-        match outdated {
-            Some(outdated) => outdated.iter().filter_map(ask).collect(),
-            None => {
-                let all = unconfirmed.lock().names();
-                all.iter().filter_map(ask).collect()
-            }
-        }
-    }
-
-    /// Takes the client's confirmations.
-    pub(crate) fn confirmed(&self, numbers: &[u64]) {
-        if let Some(unconfirmed) = &self.unconfirmed {
-            numbers
-                .iter()
-                .for_each(|it| unconfirmed.lock().confirmed(*it));
-        }
+        self.name_lifetime
     }
 
     /// The stream is shown a pinned position.
@@ -269,18 +226,7 @@ impl Outbox {
 
     fn send_now(&self, outgoing: Outgoing) {
         match &outgoing {
-            Outgoing::Invalidation(message) => {
-                if let Some(unconfirmed) = &self.unconfirmed
-                    && message.confirm == 0
-                {
-                    let (mut unconfirmed, now) = (unconfirmed.lock(), Instant::now());
-                    if message.all_names || !message.names.is_empty() {
-                        unconfirmed.sent(Cached::Names(message.ino), now);
-                    }
-                    if message.attr || message.xattr {
-                        unconfirmed.sent(Cached::Permissions(message.ino), now);
-                    }
-                }
+            Outgoing::Invalidation(_) => {
                 self.waiting.invalidations.fetch_add(1, Ordering::Relaxed);
             }
             Outgoing::Response(response) => {

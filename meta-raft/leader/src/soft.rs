@@ -12,17 +12,21 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use meta_core::limits::CORE_LEVEL_MOUNTS;
 
+use self::sessions::{Session, Sessions};
 use crate::Pinned;
 use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
+use crate::claims::Claims;
 use crate::grace::Grace;
-use crate::interest::{Effects, Interest, StreamId};
+use crate::grants::Grants;
+use crate::interest::{Effects, StreamId};
 use crate::locks::{LockTable, Ticket};
 use crate::opens::Opens;
 use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
-use crate::read_leases::ReadLeases;
 use crate::recalls::Recalls;
+use crate::survey::Survey;
 
+mod claiming;
 pub(crate) mod confirming;
 mod covering;
 mod earlier;
@@ -31,6 +35,7 @@ mod holding;
 mod leasing;
 mod locking;
 mod opening;
+pub(crate) mod sessions;
 mod storing;
 mod telling;
 #[cfg(test)]
@@ -77,46 +82,6 @@ impl std::fmt::Display for ClientFacts {
     }
 }
 
-struct Session {
-    facts: ClientFacts,
-    /// When a frame last came.
-    heard: Instant,
-    /// Its key in [`Soft::streams`].
-    stream: Option<StreamId>,
-    /// It has attached in this term: it is known whether it may hold anything, or hold anything back.
-    met: bool,
-    /// It was attached, and its stream ended.
-    left: bool,
-    /// A SessionEnd is proposed.
-    ending: bool,
-    /// See [`Outbox::name_lifetime`].
-    name_lifetime: Option<Duration>,
-    /// See `Hello.follows_promotion`.
-    follows_promotion: bool,
-    /// Its latest report.
-    activity: Option<v1::ClientActivity>,
-    lock_waits: usize,
-    storing: storing::Storing,
-}
-
-impl Session {
-    fn silent_since(heard: Instant) -> Self {
-        Self {
-            facts: ClientFacts::default(),
-            heard,
-            stream: None,
-            met: false,
-            left: false,
-            ending: false,
-            name_lifetime: None,
-            follows_promotion: false,
-            activity: None,
-            lock_waits: 0,
-            storing: storing::Storing::default(),
-        }
-    }
-}
-
 /// One of the last commands.
 struct Recent {
     seq: u64,
@@ -125,7 +90,7 @@ struct Recent {
     holder: Option<StreamId>,
 }
 
-/// A lock request that waits for the end of the grace period.
+/// A lock request that waits for its claim, or for sessions that may have the lock.
 struct Deferred {
     ticket: Ticket,
     lock: v1::Lock,
@@ -180,11 +145,14 @@ pub enum Telling {
 
 /// A volume's soft state.
 pub struct Soft {
-    sessions: HashMap<u64, Session>,
-    streams: HashMap<StreamId, (u64, Outbox)>,
+    sessions: Sessions,
     opens: Opens,
     pub(crate) recalls: Recalls,
-    pub(crate) read_leases: ReadLeases,
+    pub(crate) grants: Grants,
+    pub(crate) claims: Claims,
+    pub(crate) survey: Survey,
+    /// The volume's feature version has claims.
+    knows_claims: bool,
     /// The last command that moved extents without changing their files.
     relocated: Position,
     /// By inode.
@@ -200,7 +168,6 @@ pub struct Soft {
     /// See [`Soft::begin_stop`].
     stops: usize,
     locks: LockTable,
-    interest: Interest,
     grace: Grace,
     /// Orphans still rest: see [`Soft::look`].
     resting: bool,
@@ -227,13 +194,18 @@ pub struct Soft {
 impl Soft {
     /// The state of a volume for a term that began at `grace.began()`; `known` are the sessions of the records.
     pub fn new(known: &[u64], grace: Grace, inodes_told_max: NonZeroUsize) -> Self {
-        let silent = |id: &u64| (*id, Session::silent_since(grace.began()));
+        let mut sessions = Sessions::default();
+        for session in known {
+            sessions.admit(*session, grace.began());
+        }
         Self {
-            sessions: known.iter().map(silent).collect(),
-            streams: HashMap::new(),
+            sessions,
             opens: Opens::default(),
             recalls: Recalls::default(),
-            read_leases: ReadLeases::new(inodes_told_max),
+            grants: Grants::new(inodes_told_max),
+            claims: Claims::awaiting(known),
+            survey: Survey::default(),
+            knows_claims: false,
             relocated: Position::START,
             earlier: HashMap::new(),
             calls: 0,
@@ -242,7 +214,6 @@ impl Soft {
             stops: 0,
             knows_holders: false,
             locks: LockTable::default(),
-            interest: Interest::new(inodes_told_max),
             grace,
             resting: true,
             deferred: Vec::new(),
@@ -266,19 +237,19 @@ impl Soft {
 
     /// The volume has these settings.
     pub fn saw_settings(&mut self, settings: Option<v1::VolumeSettings>) {
-        self.knows_holders |= settings.is_some_and(|it| it.core_level >= CORE_LEVEL_MOUNTS);
+        let level = settings.map_or(0, |it| it.core_level);
+        self.knows_holders |= level >= CORE_LEVEL_MOUNTS;
+        self.knows_claims |= level >= meta_core::claims::CORE_LEVEL;
     }
 
     /// Whether there is such a session.
     pub fn knows(&self, session: u64) -> bool {
-        self.sessions.contains_key(&session)
+        self.sessions.get(session).is_some()
     }
 
     /// Knows a session from now on: one that has just begun, or one of a mirror, of which no record tells.
     pub fn admit(&mut self, session: u64, now: Instant) {
-        self.sessions
-            .entry(session)
-            .or_insert_with(|| Session::silent_since(now));
+        self.sessions.admit(session, now);
     }
 
     /// The effects of all positions up to this one are known here.
@@ -298,13 +269,13 @@ impl Soft {
 
     /// Whether the session has attached with a later hello than this one, which was under way for long.
     pub fn is_outdated(&self, session: u64, attempt: u64) -> bool {
-        let known = self.sessions.get(&session);
+        let known = self.sessions.get(session);
         attempt != 0 && known.is_some_and(|known| attempt < known.facts.attempt)
     }
 
     /// Whether the stream is its session's, and was not replaced.
     pub fn has(&self, stream: StreamId) -> bool {
-        self.streams.contains_key(&stream)
+        self.sessions.of_stream(stream).is_some()
     }
 
     /// A stream of `session` begins. A stream that it had before is told to go. `false`: the session ended or is about to.
@@ -316,41 +287,41 @@ impl Soft {
         facts: ClientFacts,
         now: Instant,
     ) -> bool {
-        if self.sessions.get(&session).is_none_or(|known| known.ending) {
+        if self.sessions.get(session).is_none_or(|known| known.ending) {
             return false;
         }
-        if let Some(before) = self.stream_of(session) {
-            self.send(session, Outgoing::Close);
+        if let Some(before) = self.sessions.stream_of(session) {
+            self.sessions.send(session, Outgoing::Close);
             self.detach(session, before, now);
         }
         if let Some(leader) = &self.moved {
             // The others were told before this one came.
             outbox.send(Outgoing::Moved(leader.clone()));
         }
-        self.interest.begin(stream);
-        let name_lifetime = outbox.name_lifetime();
-        self.streams.insert(stream, (session, outbox));
-        let known = Session {
-            facts,
-            stream: Some(stream),
-            met: true,
-            name_lifetime,
-            ..Session::silent_since(now)
-        };
-        self.sessions.insert(session, known);
+        self.grants.interest.begin(session);
+        self.sessions.attach(session, stream, outbox, facts, now);
+        self.claims.heard(session);
+        self.survey.returned(session);
         true
     }
 
-    /// A resumed stream hears of every change until `until`: what its session was told before is not known here.
+    /// A stream has resumed, and its kernel may go by what it was told before until `until`. A few
+    /// such streams hear of every change. Call this before [`Soft::settle`].
     pub fn follow_all(&mut self, stream: StreamId, until: Instant) {
-        self.interest.follow_all(stream, until);
+        let Some(session) = self.sessions.of_stream(stream) else {
+            return;
+        };
+        let lifetime = self.sessions.get(session).and_then(|it| it.name_lifetime);
+        let lifetime = lifetime.filter(|_| self.grace.is_awaited(session));
+        let inherited = lifetime.map(|lifetime| self.began() + lifetime);
+        self.grants.resumed(session, until, inherited);
     }
 
     /// A resumed session reports what it has open and locked, and hears again what it is to return. Locks that conflict with others' are lost: somebody got them
     /// after this session's time was over.
     pub fn reassert(&mut self, session: u64, opens: &[u64], locks: &[v1::Lock]) -> Wake {
         let mut freed = self.opens.reassert(session, opens);
-        freed.extend(self.read_leases.forget(session));
+        freed.extend(self.grants.end_leases(session));
         self.forget_earlier(session);
         self.recall_again(session);
         // What it does not name it does not hold: an unlock may have been lost with the stream.
@@ -367,6 +338,7 @@ impl Soft {
     /// The session is complete: it is no longer waited for.
     pub fn settle(&mut self, session: u64, now: Instant) -> Wake {
         self.resting |= self.grace.settle(session, now);
+        self.claims.settle(session);
         self.end_grace(now)
     }
 
@@ -380,17 +352,15 @@ impl Soft {
         self.grace.caches_until(lease, now)
     }
 
-    /// When the grace period is over, the locks that waited for it are decided.
+    /// Decides the locks that no longer wait for the grace period.
     pub fn end_grace(&mut self, now: Instant) -> Wake {
-        if !self.grace.is_over(now) {
-            return Wake::default();
-        }
-        self.decide_deferred();
-        Wake::reaper(true)
+        self.decide_deferred(now);
+        Wake::reaper(self.grace.is_over(now))
     }
 
     fn tick(&mut self, now: Instant) {
-        self.interest
+        self.grants
+            .interest
             .tick(now.saturating_duration_since(self.grace.began()));
     }
 
@@ -399,10 +369,11 @@ impl Soft {
         self.tick(now);
         self.directory_grants
             .retain(|_, at| now < *at + holding::ALONE_FOR);
-        self.read_leases.prune(now);
+        self.grants.prune(now);
         let rested = self.resting && self.grace.may_reap(now);
         if rested {
             self.resting = false;
+            self.survey.forget_new();
         }
         let ended = !self.deferred.is_empty() && self.end_grace(now).reap;
         Wake::reaper(ended || rested)
@@ -410,14 +381,7 @@ impl Soft {
 
     /// A stream ended. The session lives on until it is back or its time is over.
     pub fn detach(&mut self, session: u64, stream: StreamId, now: Instant) {
-        self.interest.end(stream);
-        self.streams.remove(&stream);
-        if let Some(known) = self.sessions.get_mut(&session)
-            && known.stream.take_if(|it| *it == stream).is_some()
-        {
-            known.left = true;
-            known.heard = now;
-            known.lock_waits = 0;
+        if self.sessions.detach(session, stream, now) {
             // Nobody could be told of a grant; the client asks again on its next stream.
             self.locks.forget_waits(session);
             self.deferred.retain(|it| it.ticket.session != session);
@@ -426,42 +390,43 @@ impl Soft {
 
     /// A frame came.
     pub fn heard(&mut self, session: u64, now: Instant) {
-        self.resting |= self.grace.hear(session, now);
-        if let Some(known) = self.sessions.get_mut(&session) {
-            known.heard = now;
+        if self.grace.hear(session, now) {
+            self.resting = true;
+            self.survey.returned(session);
+        }
+        self.claims.heard(session);
+        if let Some(known) = self.sessions.get_mut(session) {
+            known.hear(now);
         }
     }
 
     /// The session reads through other proxies.
     pub fn use_proxies(&mut self, session: u64, proxies: v1::ProxyUse) {
-        if let Some(known) = self.sessions.get_mut(&session) {
+        if let Some(known) = self.sessions.get_mut(session) {
             known.facts.proxies = Some(proxies);
         }
     }
 
     /// Keeps the session's report for operators.
     pub(crate) fn note_activity(&mut self, session: u64, activity: v1::ClientActivity) {
-        if let Some(known) = self.sessions.get_mut(&session) {
+        if let Some(known) = self.sessions.get_mut(session) {
             known.activity = Some(activity);
         }
     }
 
     /// This process stood still: whatever sessions said meanwhile was not read, so their silence begins anew.
     pub fn excuse(&mut self, now: Instant) {
-        for known in self.sessions.values_mut() {
-            known.heard = now;
+        for (_, known) in self.sessions.iter_mut() {
+            known.left = known.left.map(|_| now);
+            known.hear(now);
         }
     }
 
-    /// Sessions that were silent for longer than `timeout`, once each; none during the grace period.
+    /// Sessions that were silent for longer than `timeout`, also under earlier leaders; once each.
     pub fn expired(&mut self, now: Instant, timeout: Duration) -> Vec<u64> {
-        if !self.grace.is_over(now) {
-            return Vec::new();
-        }
         let mut expired = Vec::new();
-        for (id, known) in &mut self.sessions {
-            let silent = now.saturating_duration_since(known.heard);
-            if !known.ending && silent >= timeout {
+        for (id, known) in self.sessions.iter_mut() {
+            if !known.ending && known.silence(now) >= timeout {
                 known.ending = true;
                 expired.push(*id);
             }
@@ -472,32 +437,46 @@ impl Soft {
     /// The session is about to be ended by a command; `false`: unknown, or already.
     pub fn begin_end(&mut self, session: u64) -> bool {
         self.sessions
-            .get_mut(&session)
+            .get_mut(session)
             .is_some_and(|known| !std::mem::replace(&mut known.ending, true))
+    }
+
+    /// Closes a session's stream and keeps it from resuming. Returns when it was last heard.
+    pub(crate) fn begin_eviction(&mut self, session: u64, now: Instant) -> Option<Instant> {
+        let known = self.sessions.get_mut(session)?;
+        (known.ending, known.evicted) = (true, true);
+        let heard = known.heard;
+        if let Some(stream) = self.sessions.stream_of(session) {
+            self.sessions.send(session, Outgoing::SessionEnded);
+            self.detach(session, stream, now);
+        }
+        Some(heard)
+    }
+
+    /// Whether this state belongs to a term or a volume that has ended.
+    pub(crate) fn is_over(&self) -> bool {
+        self.moved.is_some()
     }
 
     /// What the client said about itself; nothing if it has not come to this leader.
     pub fn facts(&self, session: u64) -> ClientFacts {
-        let known = self.sessions.get(&session);
+        let known = self.sessions.get(session);
         known.map(|known| known.facts.clone()).unwrap_or_default()
     }
 
     /// The SessionEnd could not be proposed: the session may be tried again.
     pub fn cancel_end(&mut self, session: u64) {
-        if let Some(known) = self.sessions.get_mut(&session) {
+        if let Some(known) = self.sessions.get_mut(session) {
             known.ending = false;
         }
     }
 
     /// All of a session is dropped, and what it held up is granted. Its stream is told.
     pub fn end_session(&mut self, session: u64, now: Instant) -> Wake {
-        if let Some(known) = self.sessions.remove(&session)
-            && let Some(stream) = known.stream
-            && let Some((_, outbox)) = self.streams.remove(&stream)
-        {
-            self.interest.end(stream);
-            outbox.send(Outgoing::SessionEnded);
-        }
+        self.sessions.send(session, Outgoing::SessionEnded);
+        self.sessions.remove(session);
+        self.grants.interest.end(session);
+        self.claims.end_session(session);
         self.deferred.retain(|it| it.ticket.session != session);
         let granted = self.locks.end_session(session);
         self.granted(granted);
@@ -507,7 +486,7 @@ impl Soft {
         self.forget_earlier(session);
         self.recalls.end_session(session);
         let mut freed = self.opens.end_session(session);
-        freed.extend(self.read_leases.forget(session));
+        freed.extend(self.grants.end_leases(session));
         let wake = self.freed(&freed);
         wake.and(self.settle(session, now))
     }
@@ -515,7 +494,7 @@ impl Soft {
     /// All streams are told to go; `leader` is whom they may ask.
     pub fn move_all(&mut self, leader: &str) {
         self.moved = Some(leader.to_owned());
-        for (_, outbox) in self.streams.values() {
+        for outbox in self.sessions.outboxes() {
             outbox.send(Outgoing::Moved(leader.to_owned()));
         }
     }
@@ -523,25 +502,14 @@ impl Soft {
     /// The volume is gone, and with it all sessions.
     pub fn end_all(&mut self) {
         self.moved = Some(String::new());
-        for (_, outbox) in self.streams.values() {
+        for outbox in self.sessions.outboxes() {
             outbox.send(Outgoing::SessionEnded);
-        }
-    }
-
-    fn stream_of(&self, session: u64) -> Option<StreamId> {
-        self.sessions.get(&session)?.stream
-    }
-
-    /// Nothing happens when the session is away.
-    fn send(&self, session: u64, outgoing: Outgoing) {
-        if let Some((_, outbox)) = self.stream_of(session).and_then(|it| self.streams.get(&it)) {
-            outbox.send(outgoing);
         }
     }
 
     /// Notes what the session's hello says about following a promotion.
     pub(crate) fn set_follows_promotion(&mut self, session: u64, follows: bool) {
-        if let Some(known) = self.sessions.get_mut(&session) {
+        if let Some(known) = self.sessions.get_mut(session) {
             known.follows_promotion = follows;
         }
     }
@@ -557,7 +525,7 @@ impl Soft {
             pid: known.facts.pid,
             opens: self.opens.count(*id) as u64,
             locks: self.locks.held(*id) as u64,
-            silent_ms: now.saturating_duration_since(known.heard).as_millis() as u64,
+            silent_ms: known.silence(now).as_millis() as u64,
             connected: known.stream.is_some(),
             // A writing mount of an earlier release declines directory delegations only in order to follow.
             follows_promotion: (known.facts.takes_leases || known.facts.takes_directories)
@@ -574,10 +542,10 @@ impl Soft {
     /// How much there is.
     pub fn sizes(&self) -> Sizes {
         Sizes {
-            sessions: self.sessions.len(),
-            streams: self.streams.len(),
+            sessions: self.sessions.iter().len(),
+            streams: self.sessions.outboxes().count(),
             opens: self.opens.held(),
-            told: self.interest.len(),
+            told: self.grants.interest.len(),
         }
     }
 }

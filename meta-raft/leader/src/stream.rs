@@ -194,8 +194,8 @@ impl SessionStream {
             for request in &frame.cancels {
                 soft.cancel(self.ticket(*request));
             }
+            soft.grants.confirmed(self.session, &frame.confirmed);
         }
-        self.outbox.confirmed(&frame.confirmed);
         let accepting = BTreeSet::from_iter(frame.accepts_unflushed);
         let leasing = BTreeSet::from_iter(frame.wants_read_lease);
         let speculative = BTreeSet::from_iter(frame.speculative);
@@ -284,10 +284,12 @@ impl SessionStream {
                         continue;
                     };
                     let Some(response) = soft.lock(self.ticket(id), &lock, Instant::now()) else {
+                        drop(soft);
+                        self.leader.log_notes(&self.volume);
                         continue;
                     };
-                    // A later leader grants no lock before this session has reported its own or
-                    // timed out. It does release locks, so a conflict here may be outdated.
+                    // A later leader grants no lock here before this session has reported its own
+                    // or timed out. It does release locks, so a conflict here may be outdated.
                     let is_certain = response.error() == FsError::None
                         && wishes.within_lease
                         && soft.honors_lease(self.session);
@@ -411,9 +413,8 @@ impl SessionStream {
     }
 
     async fn summary(self: Arc<Self>, id: u64, weight: usize, ino: u64) -> Result<Done, Failed> {
-        // Sizes count that somebody holds back, wherever they are.
-        let recalled = self.volume.soft().recall_all(self.session, ALL_HOLDS);
-        all_returned(recalled, &self.outbox).await?;
+        // Sizes count that somebody holds back.
+        self.recall_trees(&[ino], ALL_HOLDS).await?;
         self.volume.caches_known().await;
         self.leader.node.linearizable().await?;
         let counted = summary::walk(self.leader.records(), self.volume.id, ino).await;

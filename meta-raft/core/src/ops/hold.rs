@@ -5,12 +5,12 @@ use heliofs_proto::ids::{Ino, SessionId};
 use heliofs_proto::v1::{self, FileKind};
 
 use crate::change::Corruption;
-use crate::keys;
 use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_MOUNTS, HOLDS_PER_COMMAND_MAX};
 use crate::query::deferring::{holds, may_defer, may_defer_on_terms, own_hold, standing, terms};
 use crate::records::{Holder, InodeRecord, SessionRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
+use crate::{claims, keys};
 
 /// Refused: `NOT_SUPPORTED` below core level 11, `NOT_PERMITTED` for a session, `INVALID` for too many inodes.
 fn admit<V>(txn: &Txn<V>, inodes: usize) -> Result<(), FsError> {
@@ -49,6 +49,7 @@ pub(crate) fn hold<V: View>(txn: &mut Txn<V>, op: &v1::Hold) -> OpResult {
             let grant = txn.position.seq;
             inode.holder = Some(Holder { session, grant });
             txn.put(key, &inode)?;
+            claims::regranted(txn, session, ino.0)?;
             reply.holds.push(ino.0);
         }
     }
@@ -58,6 +59,10 @@ pub(crate) fn hold<V: View>(txn: &mut Txn<V>, op: &v1::Hold) -> OpResult {
 /// Ends holds. Those that are over already are left alone.
 pub(crate) fn end<V: View>(txn: &mut Txn<V>, op: &v1::Yield) -> OpResult {
     admit(txn, op.grants.len())?;
+    if txn.core_level >= claims::CORE_LEVEL {
+        admit(txn, op.grants.len() + op.notes.len())?;
+        claims::note(txn, op)?;
+    }
     for ended in &op.grants {
         let (session, grant) = (SessionId(ended.session), ended.number);
         if ended.ino == 0 {

@@ -7,6 +7,7 @@ use heliofs_proto::ids::{ClusterId, Ino, SessionId};
 use heliofs_proto::v1;
 
 use super::{hold, mount, reserve};
+use crate::claims;
 use crate::keys::{self, Tag};
 use crate::limits::{
     CORE_LEVEL_BATCHES, INO_RANGES_MAX, INOS_PER_RESERVATION_MAX, REPLIES_PER_SESSION_END,
@@ -29,13 +30,14 @@ pub(crate) fn begin<V: View>(txn: &mut Txn<V>, op: &v1::SessionBegin) -> OpResul
         keys::session(txn.volume, session),
         &SessionRecord::default(),
     )?;
+    claims::begin(txn, session)?;
     Ok(v1::Reply {
         value: session.0,
         ..v1::Reply::default()
     })
 }
 
-/// Ends a session for good, at once: its commands are refused, its segment ids fenced. `done` is false if cached replies are
+/// Ends a session for good, at once: its commands are refused, its segment ids fenced. `done` is false if claims or replies are
 /// left over; then the same command again drops more of them. A session that is unknown has ended.
 ///
 /// Only the system ends sessions: the reply of a session's own command would have to be kept in what it removes.
@@ -48,7 +50,7 @@ pub(crate) fn end<V: View>(txn: &mut Txn<V>, op: &v1::SessionEnd) -> OpResult {
     reserve::end(txn, session)?;
     let (from, to) = keys::number_range(volume, Tag::Reply, session.0);
     let replies = txn.scan(&from, &to, REPLIES_PER_SESSION_END + 1)?;
-    let done = replies.len() <= REPLIES_PER_SESSION_END;
+    let done = claims::end(txn, session)? && replies.len() <= REPLIES_PER_SESSION_END;
     for (key, _) in replies.into_iter().take(REPLIES_PER_SESSION_END) {
         txn.remove(key)?;
     }

@@ -90,7 +90,7 @@ pub fn sessions(
     after: SessionId,
     max: usize,
 ) -> Result<Vec<(SessionId, SessionRecord)>, Corruption> {
-    let (_, to) = keys::tag_range(volume, Tag::Session);
+    let to = crate::claims::key(volume, &[]);
     // The index of inline appends is stored under session 0.
     let (_, from) = keys::number_range(volume, Tag::Session, after.0);
     view.scan(&from, &to, max.min(PAGE_MAX))?

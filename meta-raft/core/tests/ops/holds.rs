@@ -1,5 +1,6 @@
 //! What a session holds is nobody else's to change, until the hold is over.
 
+use meta_core::claims::{self, Kind};
 use meta_core::limits::CORE_LEVEL_MOUNTS;
 use meta_core::query;
 
@@ -57,7 +58,10 @@ impl Scene {
 
     fn end(&mut self, hold: v1::Grant) {
         self.volume
-            .run(Op::Yielded(v1::Yield { grants: vec![hold] }))
+            .run(Op::Yielded(v1::Yield {
+                grants: vec![hold],
+                ..Default::default()
+            }))
             .unwrap();
     }
 
@@ -244,4 +248,48 @@ fn what_is_made_is_held_if_that_is_asked_for() {
         assert_eq!(made.holds == [made.attr.unwrap().ino], is_held, "{made:?}");
     }
     assert_eq!(scene.hold(0, Ino::ROOT.0), None);
+}
+
+#[test]
+fn delegations_and_claims_are_indexed_from_their_feature_version_until_their_end() {
+    let mut scene = Scene::new();
+    let (session, file, directory) = (scene.sessions[0].0, scene.file, scene.directory);
+    let listed = |scene: &Scene, kind| -> Vec<u64> {
+        let all = claims::list(&scene.volume.records, VOLUME, kind, None, None, 10).unwrap();
+        all.iter().map(|claim| claim.ino).collect()
+    };
+    let fact = Some(v1::session_note::Fact::Claim(file));
+    let claim = Op::Yielded(v1::Yield {
+        notes: vec![v1::SessionNote { session, fact }],
+        ..Default::default()
+    });
+    scene.hold(0, file).unwrap();
+    scene.volume.run(claim.clone()).unwrap();
+    assert!(!scene.volume.records.keys().any(|key| claims::is_key(key)));
+
+    let settings = Some(v1::VolumeSettings {
+        core_level: claims::CORE_LEVEL,
+        ..Default::default()
+    });
+    scene
+        .volume
+        .run(Op::SettingsUpdate(v1::SettingsUpdate { settings }))
+        .unwrap();
+    let hold = scene.hold(0, file).unwrap();
+    scene.hold(0, directory).unwrap();
+    scene.volume.run(claim).unwrap();
+    assert_eq!(listed(&scene, Kind::Delegation), [directory, file]);
+    assert_eq!(listed(&scene, Kind::Lock), [file]);
+    scene.end(hold);
+    assert_eq!(listed(&scene, Kind::Delegation), [directory]);
+    let sessions = query::sessions(&scene.volume.records, VOLUME, SessionId::SYSTEM, 10).unwrap();
+    assert_eq!(sessions.last().unwrap().0, scene.sessions[1]);
+    scene.volume.check();
+
+    let end = v1::SessionEnd {
+        session,
+        ..Default::default()
+    };
+    assert!(scene.volume.run(Op::SessionEnd(end)).unwrap().done);
+    assert!(!scene.volume.records.keys().any(|key| claims::is_key(key)));
 }

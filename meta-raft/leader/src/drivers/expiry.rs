@@ -38,9 +38,11 @@ pub(super) async fn run(leader: Arc<Leader>) {
                 let now = Instant::now();
                 let mut soft = volume.soft();
                 let (wake, expired) = (soft.look(now), soft.expired(now, timeout));
+                soft.review_claims(leader.hub.timings(), now);
                 (wake, expired, soft.overdue(now))
             };
             leader.hub.wake(&volume, wake);
+            leader.log_notes(&volume);
             for session in overdue {
                 if knows_conditions(&leader, volume.id) {
                     let name = leader.records().name(volume.id);

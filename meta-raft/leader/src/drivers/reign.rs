@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{expiry, reap, work};
+use super::{expiry, survey, work};
 use crate::Leader;
 use crate::leadership::Leadership;
 
@@ -57,7 +57,7 @@ async fn rule(leader: &Arc<Leader>, now: &Leadership) {
     tracing::info!(term, "this node is the leader");
     // Dropped with this future, and with it all drivers.
     let mut drivers = JoinSet::new();
-    drivers.spawn(reap::run(leader.clone()));
+    drivers.spawn(survey::run(leader.clone()));
     drivers.spawn(work::run(leader.clone()));
     drivers.spawn(expiry::run(leader.clone()));
     drivers.spawn(crate::allowance::run(leader.clone()));

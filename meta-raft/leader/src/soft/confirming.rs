@@ -9,7 +9,7 @@ use std::time::Instant;
 use heliofs_proto::v1::{self, FsError, change::Op as Change, command::Op};
 
 use super::Soft;
-use crate::outbox::Cached;
+use crate::grants::{Barrier, Cached};
 
 /// The names that a command may remove, or the permissions that it may change.
 #[derive(Debug)]
@@ -76,43 +76,15 @@ impl Outdates {
 }
 
 impl Soft {
-    /// Asks all sessions except `by` to confirm the invalidations that they were sent for
-    /// `outdated` (`None`: any names). The future ends when they have, or their leases are over.
+    /// See [`crate::grants::Grants::ask_to_confirm`].
     pub(crate) fn ask_to_confirm(
-        &self,
+        &mut self,
         by: u64,
         outdated: Option<&[Cached]>,
         now: Instant,
-    ) -> impl Future<Output = ()> + Send + use<> {
-        let mut waits = Vec::new();
-        for (id, session) in &self.sessions {
-            let Some(lifetime) = session.name_lifetime else {
-                continue;
-            };
-            let expires = session.heard + lifetime;
-            if *id == by || session.ending || expires <= now {
-                continue;
-            }
-            match session.stream.and_then(|it| self.streams.get(&it)) {
-                Some((_, outbox)) => {
-                    let asked = outbox.ask_to_confirm(outdated, now);
-                    waits.extend(asked.into_iter().map(|it| (expires, Some(it))));
-                }
-                // The client may not have noticed that its stream has ended.
-                None => waits.push((expires, None)),
-            }
-        }
-        async move {
-            for (expires, confirmed) in waits {
-                let expires = tokio::time::Instant::from(expires);
-                if let Some(confirmed) = confirmed
-                    && let Ok(Ok(())) = tokio::time::timeout_at(expires, confirmed).await
-                {
-                    continue;
-                }
-                tokio::time::sleep_until(expires).await;
-            }
-        }
+    ) -> Barrier {
+        let post = self.sessions.post(self.seen, now);
+        self.grants.ask_to_confirm(by, outdated, post)
     }
 }
 

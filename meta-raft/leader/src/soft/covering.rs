@@ -5,9 +5,8 @@ use std::time::Instant;
 use heliofs_proto::v1::{self, FileKind, response::Body};
 
 use super::Soft;
-use super::telling::invalidator;
+use crate::grants::Cached;
 use crate::interest::Effects;
-use crate::outbox::Cached;
 
 impl Soft {
     /// Recalls the read leases and invalidates the attributes of the files that a page of a
@@ -20,17 +19,19 @@ impl Soft {
         now: Instant,
     ) -> impl Future<Output = ()> + Send + use<> {
         page.covers_attributes = true;
-        self.recall_covered(holder, page, now);
+        let post = self.sessions.post(self.seen, now);
+        for entry in &page.entries {
+            if entry.held && entry.kind() == FileKind::File {
+                self.grants.cover(entry.ino, holder, post);
+            }
+        }
         let is_covered = |it: &&v1::DirEntry| it.held && it.kind() != FileKind::Directory;
         let files = Effects::covered(page.entries.iter().filter(is_covered).map(|it| it.ino));
-        let (by, send) = (
-            self.stream_of(holder),
-            invalidator(&self.streams, self.seen),
-        );
-        self.interest.change(by, &files, now, |_| false, send);
+        self.grants.outdate(holder, &files, &[], post);
         let mut outdated = vec![Cached::Names(directory), Cached::Permissions(directory)];
         outdated.extend(files.inos().map(Cached::Permissions));
         self.ask_to_confirm(holder, Some(outdated.as_slice()), now)
+            .passed()
     }
 }
 

@@ -85,7 +85,7 @@ impl Soft {
         let Some(Op::Batch(batch)) = &command.op else {
             return false;
         };
-        let known = self.sessions.get(&command.session);
+        let known = self.sessions.get(command.session);
         known.is_some_and(|known| known.facts.lacks_versions)
             && !self.has_directories(command.session)
             && batch.changes.iter().any(takes_away)

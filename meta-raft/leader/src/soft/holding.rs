@@ -18,23 +18,16 @@ pub(super) const ALONE_FOR: Duration = Duration::from_secs(5);
 /// seconds, say while it is moved, comes back with what it has not stored. Shorter than operations wait.
 pub(super) const STANDSTILL: Duration = Duration::from_secs(10);
 
-impl Session {
-    /// Unless it has attached in this term and said otherwise.
-    pub(super) fn may_hold(&self) -> bool {
-        !self.met || self.facts.takes_leases || self.facts.takes_directories
-    }
-}
-
 impl Soft {
     fn send_query(&self, session: u64, query: v1::AttrQuery) {
-        if let Some((_, outbox)) = self.stream_of(session).and_then(|it| self.streams.get(&it)) {
+        if let Some(outbox) = self.sessions.outbox(session) {
             outbox.query(query);
         }
     }
 
     /// Whether the session is granted holds of this kind of inode now.
-    fn grants(&self, session: u64, kind: FileKind) -> bool {
-        let Some(known) = self.sessions.get(&session).filter(|it| !it.ending) else {
+    fn delegates(&self, session: u64, kind: FileKind) -> bool {
+        let Some(known) = self.sessions.get(session).filter(|it| !it.ending) else {
             return false;
         };
         let is_wanted = |all| self.recalls.is_wanted_against(session, all);
@@ -54,7 +47,7 @@ impl Soft {
 
     /// Whether a session that opens a file for writing is to hold it: nobody else has it open, or waits for it.
     pub fn may_hold_file(&self, session: u64, ino: u64) -> bool {
-        self.grants(session, FileKind::File)
+        self.delegates(session, FileKind::File)
             && self.is_alone_with(session, ino)
             && !self.recalls.is_wanted_against(session, ino)
     }
@@ -62,11 +55,11 @@ impl Soft {
     /// Whether a session that asks for a directory on this stream is to hold it.
     pub fn may_hold_directory(
         &self,
-        (session, stream): (u64, StreamId),
+        (session, _stream): (u64, StreamId),
         ino: u64,
         now: Instant,
     ) -> bool {
-        self.may_hold_after((session, stream), ino, ALONE_FOR, now)
+        self.may_hold_after(session, ino, ALONE_FOR, now)
     }
 
     /// Like [`Soft::may_hold_directory`], for a session that may have been `busy` for some time.
@@ -81,7 +74,7 @@ impl Soft {
     ) -> bool {
         self.tick(now);
         match busy.filter(|_| !self.directory_grants.contains_key(&(session, ino))) {
-            Some(busy) => self.may_hold_after((session, stream), ino, busy.min(ALONE_FOR), now),
+            Some(busy) => self.may_hold_after(session, ino, busy.min(ALONE_FOR), now),
             None => self.may_hold_directory((session, stream), ino, now),
         }
     }
@@ -91,17 +84,11 @@ impl Soft {
         self.directory_grants.insert((session, ino), now);
     }
 
-    fn may_hold_after(
-        &self,
-        (session, stream): (u64, StreamId),
-        ino: u64,
-        alone_for: Duration,
-        now: Instant,
-    ) -> bool {
+    fn may_hold_after(&self, session: u64, ino: u64, alone_for: Duration, now: Instant) -> bool {
         // Who has not come back may have anything open.
         self.grace.is_over(now)
-            && self.grants(session, FileKind::Directory)
-            && !self.interest.is_asked_about(ino, stream, alone_for)
+            && self.delegates(session, FileKind::Directory)
+            && !self.grants.interest.is_asked_about(ino, session, alone_for)
             && !self.recalls.is_wanted_against(session, ino)
     }
 
@@ -113,7 +100,8 @@ impl Soft {
     /// Takes the wish for a hold out of a command's creates, unless it is granted.
     pub fn screen(&self, command: &mut v1::Command) {
         let session = command.session;
-        let screen = |create: &mut v1::Create| create.hold &= self.grants(session, create.kind());
+        let screen =
+            |create: &mut v1::Create| create.hold &= self.delegates(session, create.kind());
         match &mut command.op {
             Some(Op::Create(create)) => screen(create),
             Some(Op::Batch(batch)) => {
@@ -129,8 +117,8 @@ impl Soft {
 
     /// Whether another session than `by` may hold anything.
     pub fn has_other_holders(&self, by: u64) -> bool {
-        let may_hold = |(id, known): (&u64, &Session)| *id != by && known.may_hold();
-        self.has_holders() && self.sessions.iter().any(may_hold) || !self.earlier.is_empty()
+        self.has_holders() && self.sessions.other_holders(by).next().is_some()
+            || !self.earlier.is_empty()
     }
 
     /// Recalls a hold that the records name as of `at`. `None`: it is over, and they show all that was answered under it. Otherwise wait,
@@ -168,7 +156,7 @@ impl Soft {
 
     /// Whether the session can have a delegation for data that it has already acknowledged.
     pub(crate) fn may_reclaim(&self, session: u64) -> bool {
-        let known = self.sessions.get(&session);
+        let known = self.sessions.get(session);
         self.has_holders() && known.is_some_and(|it| it.facts.takes_leases && !it.ending)
     }
 
@@ -185,24 +173,40 @@ impl Soft {
     pub(super) fn send_recall(&self, hold: Grant) {
         let (ino, grant) = (hold.ino, hold.number);
         let recall = Outgoing::Recall(v1::WriteLease { ino, grant });
-        self.send(hold.session, recall);
+        self.sessions.send(hold.session, recall);
     }
 
     /// Recalls `all` from the other sessions: [`ALL_DIRECTORIES`] or [`ALL_HOLDS`].
     pub fn recall_all(&mut self, by: u64, all: u64) -> Vec<Returned> {
+        let waits = self.recall_from(by, all, |_| true);
+        waits.into_iter().map(|(_, returned)| returned).collect()
+    }
+
+    /// The same, but of the sessions whose delegations are indexed, it asks only those that are
+    /// `concerned`. Returns whom each wait is for.
+    pub(crate) fn recall_from(
+        &mut self,
+        by: u64,
+        all: u64,
+        concerned: impl Fn(u64) -> bool,
+    ) -> Vec<(u64, Returned)> {
         let number = self.begin_call(0);
-        let sessions = self.sessions.iter().filter(|_| self.has_holders());
-        let holders = sessions.filter(|(id, known)| **id != by && known.may_hold());
-        let mut holds: Vec<Grant> = holders
-            .map(|(id, _)| Grant {
-                ino: all,
-                session: *id,
-                number,
-            })
-            .collect();
+        let holders = self
+            .sessions
+            .other_holders(by)
+            .filter(|_| self.has_holders());
+        let asked = holders.filter(|it| concerned(*it) || !self.claims.is_indexed(*it));
+        let mut holds = Vec::from_iter(asked.map(|session| Grant {
+            ino: all,
+            session,
+            number,
+        }));
         let earlier = self.earlier.values().map(|lease| lease.hold);
         holds.extend(earlier.filter(|hold| hold.session != by));
-        holds.into_iter().map(|hold| self.ask(hold)).collect()
+        holds
+            .into_iter()
+            .map(|hold| (hold.session, self.ask(hold)))
+            .collect()
     }
 
     /// A session returns a hold, or all that was recalled at once.
@@ -212,7 +216,7 @@ impl Soft {
             session,
             number: lease.grant,
         };
-        let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
+        let may_hold = self.sessions.get(session).is_some_and(Session::may_hold);
         self.return_earlier(session, hold.ino);
         if [ALL_DIRECTORIES, ALL_HOLDS].contains(&hold.ino) {
             self.recalls.answered(hold);
@@ -223,7 +227,7 @@ impl Soft {
 
     /// A session is back, and hears again what it is to return.
     pub(super) fn recall_again(&mut self, session: u64) {
-        if !self.sessions.get(&session).is_some_and(Session::may_hold) {
+        if !self.sessions.get(session).is_some_and(Session::may_hold) {
             self.recalls.end_session(session);
         }
         for hold in self.recalls.asked_of(session) {
@@ -238,8 +242,7 @@ impl Soft {
     /// ended. That is how it looks when a process died, and what it has not stored does not come any more.
     pub fn overdue(&self, now: Instant) -> Vec<u64> {
         let silent = |known: &Session| {
-            let patience = if known.left { LEASE_WAIT } else { STANDSTILL };
-            now.saturating_duration_since(known.heard) >= patience
+            known.silence(now) >= STANDSTILL || known.left.is_some_and(|at| now >= at + LEASE_WAIT)
         };
         let sessions = self.sessions.iter();
         let overdue = sessions.filter(|(id, known)| {
@@ -258,6 +261,7 @@ impl Soft {
         }
         self.recalls.pass_over(session, self.seen.seq);
         self.grace.pass_over(session);
+        self.survey.forget_new();
         let number = self.begin_call(0);
         self.send_recall(Grant {
             ino: ALL_HOLDS,

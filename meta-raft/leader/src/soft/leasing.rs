@@ -1,53 +1,27 @@
-//! Grants and recalls [read leases](crate::read_leases) as reads are answered and commands applied.
+//! Grants and recalls [read leases](crate::grants) as reads are answered and commands applied.
 
-use std::collections::HashMap;
 use std::time::Instant;
 
-use heliofs_proto::ids::{Position, SessionId};
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op, response::Body};
 
-use super::{Session, Soft, Wake};
-use crate::interest::{Effects, StreamId};
+use super::{Soft, Wake};
+use crate::grants::{Barrier, NOBODY};
+use crate::interest::{Effects, Told, What};
 use crate::observer::AppliedItem;
-use crate::outbox::{Outbox, Outgoing};
-use crate::read_leases::{Barrier, Reader};
 use crate::stream::mutation::named;
-
-const NOBODY: u64 = SessionId::SYSTEM.0;
-
-/// Sends a recall, and returns when the lease expires. A later pong does not extend it, because
-/// that follows the recall on the stream.
-fn recaller<'a>(
-    sessions: &'a HashMap<u64, Session>,
-    streams: &'a HashMap<StreamId, (u64, Outbox)>,
-    now: Instant,
-) -> impl FnMut(Reader, u64) -> Instant + 'a {
-    move |reader, ino| {
-        // Without a stream, the client may not have noticed yet that it has none.
-        if let Some((_, outbox)) = streams.get(&reader.stream) {
-            outbox.send(Outgoing::Invalidation(v1::Invalidation {
-                ino,
-                recalls_read_lease: true,
-                ..Default::default()
-            }));
-        }
-        let session = sessions.get(&reader.session);
-        let expires = session.and_then(|it| Some(it.heard + it.name_lifetime?));
-        expires.unwrap_or(now)
-    }
-}
 
 impl Soft {
     /// Whether the next leader would wait for the session's lease. That of a mirror does not.
     pub(crate) fn honors_lease(&self, session: u64) -> bool {
-        let known = self.sessions.get(&session);
+        let known = self.sessions.get(session);
         !self.mirror && known.is_some_and(|it| it.name_lifetime.is_some())
     }
 
     /// Leases `ino` with a response that was read at `position`, unless that may be outdated.
     pub(super) fn grant_read_lease(
         &mut self,
-        reader: Reader,
+        session: u64,
         (ino, position): (u64, Position),
         response: &v1::Response,
     ) -> bool {
@@ -62,18 +36,16 @@ impl Soft {
         let is_eligible = |file: v1::Attr| {
             file.kind() == FileKind::File && file.nlink > 0 && self.relocated <= position
         };
-        let expires = self.sessions.get(&reader.session);
+        let expires = self.sessions.get(session);
         let is_granted = expires.is_some_and(|it| it.name_lifetime.is_some())
             && file.is_none_or(is_eligible)
-            && self.read_leases.is_free(reader, ino, now)
+            && self.grants.may_lease(session, ino, now)
             && !self.may_have_changed(position, is_concerned);
         if is_granted {
-            if let Some(displaced) = self.read_leases.displaced_by(ino) {
-                self.recall_read_leases(displaced, now);
-            }
-            self.read_leases.grant(reader, ino);
+            let (what, post) = (What::LEASE, self.sessions.post(self.seen, now));
+            self.grants.grant(session, Told { ino, what }, post);
             if let Some(file) = file.filter(|_| !self.mirror) {
-                self.read_leases.removals.leased(file.parent, ino, now);
+                self.grants.removals.leased(file.parent, ino, now);
             }
         }
         is_granted
@@ -87,27 +59,22 @@ impl Soft {
 
     /// Recalls the leases of an inode that has not changed, so nobody waits.
     pub(super) fn recall_read_leases(&mut self, ino: u64, now: Instant) {
-        let send = recaller(&self.sessions, &self.streams, now);
-        self.read_leases.recall(ino, NOBODY, send);
+        self.grants.recall(ino, self.sessions.post(self.seen, now));
     }
 
     /// If the command continues a run of removals that wait for distant readers, recalls the leases
     /// of the next files too. Returns those readers. They must also drop all names of the
     /// directory, or each further removal would still wait for them to confirm its name.
-    pub(super) fn recall_ahead(
-        &mut self,
-        applied: &AppliedItem<'_>,
-        now: Instant,
-    ) -> Vec<StreamId> {
+    pub(super) fn recall_ahead(&mut self, applied: &AppliedItem<'_>, now: Instant) -> Vec<u64> {
         let (Some(Op::Unlink(_)), Some(file)) = (&applied.command.op, &applied.reply.attr) else {
             return Vec::new();
         };
         let by = applied.command.session;
-        let readers = self.read_leases.other_readers(file.ino, by);
+        let readers = self.grants.readers(file.ino, by);
         if readers.is_empty() {
             return readers;
         }
-        let siblings = self.read_leases.removals.removed(by, file.ino, now);
+        let siblings = self.grants.removals.removed(by, file.ino, now);
         if siblings.is_empty() {
             return Vec::new();
         }
@@ -139,40 +106,28 @@ impl Soft {
         }
         // Even a rejection shows what the command has found.
         let earlier = match (&command.op, applied.reply.error()) {
-            _ if !self.read_leases.is_blocking() => Barrier::default(),
+            _ if !self.grants.is_blocking() => Barrier::default(),
             // These have looked at inodes that they neither name nor touch.
-            (Some(Op::Put(_)), _) if applied.touched.is_empty() => self.read_leases.before_all(now),
-            (_, FsError::NotEmpty) => self.read_leases.before_all(now),
+            (Some(Op::Put(_)), _) if applied.touched.is_empty() => self.grants.before_all(now),
+            (_, FsError::NotEmpty) => self.grants.before_all(now),
             _ => {
                 let found = applied.reply.attr.map(|attr| attr.ino);
                 let inos = named(command).into_iter().chain(found);
-                self.read_leases.before_showing(NOBODY, inos, now)
+                self.grants.before_showing(NOBODY, inos, now)
             }
         };
-        let send = recaller(&self.sessions, &self.streams, now);
-        let barrier = self
-            .read_leases
-            .change(effects.inos(), (by, earlier), now, send);
+        let post = self.sessions.post(self.seen, now);
+        let barrier = self.grants.change(effects.inos(), by, earlier, post);
         if !self.mirror {
-            self.read_leases.delay_reply(applied.position.seq, barrier);
-        }
-    }
-
-    /// Recalls the leases of the files that the holder of a directory is about to be told it may
-    /// change without asking.
-    pub(super) fn recall_covered(&mut self, holder: u64, page: &v1::DirPage, now: Instant) {
-        let is_covered = |it: &&v1::DirEntry| it.held && it.kind() == FileKind::File;
-        for entry in page.entries.iter().filter(is_covered) {
-            let send = recaller(&self.sessions, &self.streams, now);
-            self.read_leases.cover(entry.ino, holder, now, send);
+            self.grants.delay_reply(applied.position.seq, barrier);
         }
     }
 
     /// The session has returned a recalled lease. If it has the file open, it has said so before.
     pub(crate) fn return_read_lease(&mut self, session: u64, ino: u64) -> Wake {
-        self.read_leases.give_back(session, ino);
-        if !self.read_leases.is_recalled(ino) {
-            self.read_leases.removals.returned(ino, Instant::now());
+        self.grants.give_back(session, ino);
+        if !self.grants.is_recalled(ino) {
+            self.grants.removals.returned(ino, Instant::now());
         }
         self.freed(&[ino])
     }

@@ -1,10 +1,11 @@
-//! Requests for locks: decided, deferred until the grace period is over, answered.
+//! Requests for locks: decided, deferred until that is safe, answered.
 
 use std::time::Instant;
 
-use heliofs_proto::v1::{self, FsError, LockKind};
+use heliofs_proto::v1::{self, FsError, LockKind, session_note::Fact};
 
 use super::{Deferred, LOCK_WAITS_MAX, Soft};
+use crate::claims::Written;
 use crate::locks::{Owner, Ticket, Verdict};
 use crate::outbox::Outgoing;
 use crate::reads;
@@ -12,7 +13,7 @@ use crate::reads;
 impl Soft {
     /// Places, queues, defers or refuses a lock. `None`: the answer comes later.
     pub fn lock(&mut self, ticket: Ticket, lock: &v1::Lock, now: Instant) -> Option<v1::Response> {
-        if lock.kind == LockKind::Unlock as i32 || self.grace.is_over(now) {
+        if self.may_decide(ticket.session, lock, false, now) {
             return self.decide_lock(ticket, lock);
         }
         self.defer(ticket, lock, false)
@@ -20,7 +21,7 @@ impl Soft {
 
     /// Which lock is in the way. `None`: the answer comes later.
     pub fn test(&mut self, ticket: Ticket, lock: &v1::Lock, now: Instant) -> Option<v1::Response> {
-        if self.grace.is_over(now) {
+        if self.may_decide(ticket.session, lock, true, now) {
             return Some(self.test_lock(ticket, lock));
         }
         self.defer(ticket, lock, true)
@@ -45,6 +46,48 @@ impl Soft {
         }
     }
 
+    /// A request waits while an absent session may have a lock on its inode. One that may be granted
+    /// also waits for its claim, which tells the next leader the same of this session.
+    fn may_decide(&mut self, session: u64, lock: &v1::Lock, test: bool, now: Instant) -> bool {
+        if !test && lock.kind == LockKind::Unlock as i32 {
+            return true;
+        }
+        if !self.grace.is_over(now) && self.claims.is_in_doubt(lock.ino) {
+            return false;
+        }
+        test || !self.has_claims()
+            || !lock.wait && self.locks.test(session, lock).is_some()
+            || self.claims.claim(session, lock.ino, now)
+    }
+
+    /// Takes the outcome of notes, and goes on with the requests that waited for their claims.
+    pub(crate) fn notes_written(
+        &mut self,
+        notes: &[v1::SessionNote],
+        outcome: Written,
+        now: Instant,
+    ) {
+        self.claims
+            .written(notes, outcome == Written::Committed, now);
+        if outcome == Written::Committed {
+            return self.decide_deferred(now);
+        }
+        let has_failed = |it: &mut Deferred| {
+            let (session, fact) = (it.ticket.session, Some(Fact::Claim(it.lock.ino)));
+            notes.contains(&v1::SessionNote { session, fact })
+        };
+        let failed: Vec<_> = self.deferred.extract_if(.., has_failed).collect();
+        for Deferred { ticket, .. } in failed {
+            if outcome == Written::Fenced {
+                self.end_wait(ticket, lock_refusal(ticket, FsError::ReadOnly));
+            } else {
+                // The client asks again on its next stream.
+                self.sessions
+                    .send(ticket.session, Outgoing::Moved(String::new()));
+            }
+        }
+    }
+
     fn defer(&mut self, ticket: Ticket, lock: &v1::Lock, test: bool) -> Option<v1::Response> {
         if self.too_many_waits(ticket.session) {
             return Some(lock_refusal(ticket, FsError::NoSpace));
@@ -58,8 +101,12 @@ impl Soft {
         None
     }
 
-    pub(super) fn decide_deferred(&mut self) {
+    pub(super) fn decide_deferred(&mut self, now: Instant) {
         for Deferred { ticket, lock, test } in std::mem::take(&mut self.deferred) {
+            if !self.may_decide(ticket.session, &lock, test, now) {
+                self.deferred.push(Deferred { ticket, lock, test });
+                continue;
+            }
             // If it waits on, for a lock, it is counted anew.
             self.waits(ticket.session, -1);
             let response = match test {
@@ -67,7 +114,8 @@ impl Soft {
                 false => self.decide_lock(ticket, &lock),
             };
             if let Some(response) = response {
-                self.send(ticket.session, Outgoing::Response(response));
+                self.sessions
+                    .send(ticket.session, Outgoing::Response(response));
             }
         }
     }
@@ -98,12 +146,12 @@ impl Soft {
 
     fn too_many_waits(&self, session: u64) -> bool {
         self.sessions
-            .get(&session)
+            .get(session)
             .is_some_and(|known| known.lock_waits >= LOCK_WAITS_MAX)
     }
 
     fn waits(&mut self, session: u64, change: isize) {
-        if let Some(known) = self.sessions.get_mut(&session) {
+        if let Some(known) = self.sessions.get_mut(session) {
             known.lock_waits = known.lock_waits.saturating_add_signed(change);
         }
     }
@@ -111,7 +159,8 @@ impl Soft {
     /// Answers a request that has waited.
     fn end_wait(&mut self, ticket: Ticket, response: v1::Response) {
         self.waits(ticket.session, -1);
-        self.send(ticket.session, Outgoing::Response(response));
+        self.sessions
+            .send(ticket.session, Outgoing::Response(response));
     }
 
     pub(super) fn granted(&mut self, tickets: Vec<Ticket>) {

@@ -1,5 +1,6 @@
 //! Opens, and orphans that wait for their last close.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
@@ -11,11 +12,17 @@ impl Soft {
     /// Registers an open before its attributes are read. `Ok` says whether somebody held the inode before, and whether this
     /// session did not.
     pub fn open(&mut self, session: u64, ino: u64) -> Result<Registered, FsError> {
-        self.opens.open(session, ino)
+        let mut registered = self.opens.open(session, ino)?;
+        // The recorded survey would let the next leader free an orphan that is opened now.
+        registered.was_held &= !(registered.first && self.survey.is_outdated);
+        Ok(registered)
     }
 
-    pub(crate) fn open_in_other_sessions(&self, session: u64) -> Vec<u64> {
-        self.opens.of_others(session)
+    /// The open files of the sessions other than `by` whose delegations are not indexed.
+    pub(crate) fn open_in_unindexed(&self, by: u64) -> Vec<u64> {
+        let holders = self.sessions.other_holders(by);
+        let unindexed = holders.filter(|it| !self.claims.is_indexed(*it));
+        unindexed.flat_map(|it| self.opens.of(it)).collect()
     }
 
     /// Takes an open back. `last`: the latest registration that the session knows of; one that it is yet to be told of stays.
@@ -33,31 +40,36 @@ impl Soft {
 
     /// Most files that are closed still have a name: only an orphan among them is worth a look.
     pub(super) fn freed(&mut self, inos: &[u64]) -> Wake {
+        self.survey.closed(inos);
         Wake::reaper(self.orphans.freed(inos))
     }
 
     /// At most `max` orphans that nobody holds; from now on nobody can open them. Fewer than `max`: those are all that are
     /// known, but see [`Soft::orphan_search`].
     pub fn begin_reaps(&mut self, max: usize, now: Instant) -> Vec<u64> {
-        let mut free = Vec::new();
-        while free.len() < max
-            && self.grace.may_reap(now)
-            && let Some(ino) = self.orphans.pop()
-        {
+        let (mut free, knows_all) = (BTreeSet::new(), self.knows_all_opens(now));
+        self.survey.is_restricting = !knows_all;
+        while free.len() < max {
+            let cleared = self.survey.cleared.pop_first();
+            let Some(ino) = cleared.or_else(|| knows_all.then(|| self.orphans.pop())?) else {
+                break;
+            };
             // A reader says whether it has the file open when it returns its lease.
             self.recall_read_leases(ino, now);
-            if !self.read_leases.is_recalled(ino) && self.opens.begin_reap(ino) {
-                free.push(ino);
+            if !self.grants.is_recalled(ino) && self.opens.begin_reap(ino) {
+                free.insert(ino);
             } else {
                 self.orphans.hold(ino);
             }
         }
-        free
+        free.into_iter().collect()
     }
 
     /// Orphan records above this inode are to be searched.
     pub fn orphan_search(&self) -> Option<u64> {
-        self.orphans.search_after()
+        self.orphans
+            .search_after()
+            .filter(|_| !self.survey.is_restricting)
     }
 
     /// What the search found; `more`: there may be further ones.
@@ -67,17 +79,39 @@ impl Soft {
 
     /// A reap that was begun is to be gone on with.
     pub fn reap_again(&mut self, ino: u64) {
-        self.orphans.add(ino);
+        self.survey.cleared.insert(ino);
     }
 
     /// The reap is done.
     pub fn end_reap(&mut self, ino: u64) {
         self.opens.end_reap(ino);
+        self.survey.reaped(ino);
     }
 
     /// Nothing may be reaped yet; [`Soft::look`] tells when.
     pub fn rests(&self, now: Instant) -> bool {
-        !self.grace.may_reap(now)
+        !self.knows_all_opens(now) && self.survey.cleared.is_empty()
+    }
+
+    /// Whether every session has reported what it has open.
+    pub(crate) fn knows_all_opens(&self, now: Instant) -> bool {
+        self.grace.may_reap(now)
+    }
+
+    /// Begins a survey of the orphans from `before` this time, unless reports may be on their way.
+    /// Its `open` still includes the files that are no orphans.
+    pub(crate) fn begin_survey(&mut self, before: i64, now: Instant) -> Option<v1::OrphanSurvey> {
+        let absent = self.grace.absent();
+        if absent.is_empty() || !self.grace.has_rested(now) {
+            return None;
+        }
+        let open = self.opens.inos().chain(self.grants.recalled()).collect();
+        self.survey.current = Some(v1::OrphanSurvey {
+            before,
+            absent,
+            open,
+        });
+        self.survey.current.clone()
     }
 }
 

@@ -35,9 +35,7 @@ impl Session {
 impl Soft {
     /// Sessions of the records that have yet to attach here hold nothing back.
     pub fn expect_nothing(&mut self) {
-        for known in self.sessions.values_mut() {
-            known.met = true;
-        }
+        self.sessions.expect_nothing();
     }
 
     /// Begins to ask for what was held back until now; the number to go on with. `call`: one to go on with, perhaps of an earlier
@@ -50,14 +48,25 @@ impl Soft {
     /// Mounts that have yet to store what they held back when `call` began, or can't. Asks those that were not asked yet; while no
     /// leases are granted, once they have returned theirs, so that nothing is held back behind their answer.
     pub fn unstored(&mut self, call: u64, now: Instant) -> Vec<v1::Unstored> {
+        let unstored = self.unstored_among(call, |_| true, now);
+        unstored.into_iter().map(|(_, mount)| mount).collect()
+    }
+
+    /// The same, of the `wanted` sessions and with their IDs.
+    pub(crate) fn unstored_among(
+        &mut self,
+        call: u64,
+        wanted: impl Fn(u64) -> bool,
+        now: Instant,
+    ) -> Vec<(u64, v1::Unstored)> {
         let mut unstored = Vec::new();
-        for (id, known) in &mut self.sessions {
-            if !known.may_hold_back() {
+        for (id, known) in self.sessions.iter_mut() {
+            if !known.may_hold_back() || !wanted(*id) {
                 continue;
             }
-            let Some((_, outbox)) = known.stream.and_then(|it| self.streams.get(&it)) else {
-                let silent = now.saturating_duration_since(known.heard).as_secs();
-                unstored.push(known.unstored(0, format!("no contact for {silent} s")));
+            let Some((_, outbox)) = &known.stream else {
+                let silent = known.silence(now).as_secs();
+                unstored.push((*id, known.unstored(0, format!("no contact for {silent} s"))));
                 continue;
             };
             // What one of an earlier release has is known to be stored only as far as it has returned its leases.
@@ -73,21 +82,22 @@ impl Soft {
                 let answer = &known.storing.answer;
                 if answer.call >= call {
                     if answer.files > 0 {
-                        unstored.push(known.unstored(answer.files, answer.why.clone()));
+                        unstored.push((*id, known.unstored(answer.files, answer.why.clone())));
                     }
                     continue;
                 }
             }
-            unstored.push(known.unstored(0, "it is still flushing".to_owned()));
+            unstored.push((*id, known.unstored(0, "it is still flushing".to_owned())));
         }
-        unstored.sort_by(|a, b| (&a.host, &a.mount_point).cmp(&(&b.host, &b.mount_point)));
+        unstored
+            .sort_by(|(_, a), (_, b)| (&a.host, &a.mount_point).cmp(&(&b.host, &b.mount_point)));
         unstored
     }
 
     /// A mount has stored what it held back when it was asked, or can't.
     pub fn stored(&mut self, session: u64, answer: v1::Stored) {
         // One of an earlier release may answer what the leader before has asked.
-        if let Some(known) = self.sessions.get_mut(&session)
+        if let Some(known) = self.sessions.get_mut(session)
             && (known.storing.answer.call..=known.storing.asked).contains(&answer.call)
         {
             known.storing.answer = answer;

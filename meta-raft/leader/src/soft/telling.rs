@@ -1,8 +1,8 @@
 //! What clients were told, what changed, and how the two are kept in one order.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FsError, command::Op};
@@ -10,10 +10,10 @@ use heliofs_proto::v1::{self, FsError, command::Op};
 use super::covering::files_in;
 use super::{Makes, RECENT_MAX, Recent, Soft, Telling, Wake};
 use crate::Pinned;
+use crate::grants::Post;
 use crate::interest::{Effects, StreamId, Told, What, everything};
 use crate::observer::AppliedItem;
 use crate::outbox::{Outbox, Outgoing};
-use crate::read_leases::Reader;
 use crate::reads;
 
 impl Soft {
@@ -23,19 +23,14 @@ impl Soft {
         let position = applied.position;
         self.seen = self.seen.max(position);
         self.tick(now);
-        let by = self.stream_of(command.session);
+        let by = self.sessions.stream_of(command.session);
         let distant = self.recall_ahead(applied, now);
-        let send = invalidator(&self.streams, position);
-        let crowded = |stream| {
-            let found = self.streams.get(&stream);
-            found.is_some_and(|(_, outbox)| outbox.is_crowded()) || distant.contains(&stream)
-        };
+        let post = self.sessions.post(position, now);
         let effects = match &command.op {
             // Nothing has changed, but what others know may be outdated at any moment.
             Some(Op::Hold(hold)) if !self.mirror => {
-                let holder = self.stream_of(hold.session);
                 for ino in &applied.reply.holds {
-                    self.interest.drop_copies(*ino, holder, send);
+                    self.grants.delegated(*ino, hold.session, post);
                 }
                 Effects::held(&applied.reply.holds)
             }
@@ -44,17 +39,17 @@ impl Soft {
                 if let Some(parent) = self.parent_to_show(applied, &effects) {
                     effects.carry(parent);
                 }
-                self.interest.change(by, &effects, now, crowded, send);
+                self.grants
+                    .outdate(command.session, &effects, &distant, post);
                 effects
             }
         };
         self.outdate_read_leases(applied, &effects, now);
-        let send = invalidator(&self.streams, position);
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();
         }
         let holder = match &command.op {
-            Some(Op::Hold(hold)) => self.stream_of(hold.session),
+            Some(Op::Hold(hold)) => self.sessions.stream_of(hold.session),
             Some(Op::Batch(_)) => by,
             _ => None,
         };
@@ -74,11 +69,13 @@ impl Soft {
             && reply
                 .position
                 .is_some_and(|first| first.seq != position.seq);
-        if let Some(stream) = by {
+        if by.is_some() {
+            let (session, post) = (command.session, self.sessions.post(position, now));
             for told in reads::told_by_mutation(command, reply) {
-                self.interest.tell(stream, told, send);
+                self.grants.grant(session, told, post);
                 if repeated {
-                    send(stream, everything(told.ino, told.what));
+                    self.grants
+                        .invalidate(session, everything(told.ino, told.what), post);
                 }
             }
         }
@@ -91,18 +88,22 @@ impl Soft {
                 return wake;
             }
             if self.knows(command.session) {
+                let is_new = !repeated && (reply.created || reply.applied > 0);
                 // The files that it made count as open.
                 for ino in Makes::of(command).made(reply) {
                     self.opens.pin(command.session, command.sequence, ino);
+                    if is_new && !self.knows_all_opens(now) {
+                        self.survey.created(ino);
+                    }
                 }
             }
             let unnamed = !repeated && self.track_unnamed(command, reply);
             for ino in &reply.orphans {
-                self.orphans.add(*ino);
+                self.unlinked(*ino);
             }
             if reply.orphaned {
                 match orphaned_by(command, reply) {
-                    Some(ino) => self.orphans.add(ino),
+                    Some(ino) => self.unlinked(ino),
                     None => self.orphans.search_all(),
                 }
             }
@@ -125,28 +126,52 @@ impl Soft {
         }
         match &command.op {
             // Known from its begin on, so that it expires also if its client never heard of it.
-            Some(Op::SessionBegin(_)) if !refused => self.admit(reply.value, now),
+            Some(Op::SessionBegin(_)) if !refused => {
+                self.admit(reply.value, now);
+                if self.has_claims() {
+                    self.claims.indexed(reply.value, Duration::ZERO);
+                }
+            }
             Some(
                 Op::SettingsUpdate(v1::SettingsUpdate { settings })
                 | Op::VolumeInit(v1::VolumeInit { settings, .. }),
             ) if !refused => self.saw_settings(*settings),
             Some(Op::SessionEnd(end)) if !refused => return self.end_session(end.session, now),
-            Some(Op::Yielded(ended)) => self.recalls.logged(&ended.grants),
+            Some(Op::Yielded(ended)) => {
+                self.recalls.logged(&ended.grants);
+                self.claims.applied(&ended.notes);
+            }
             // Whatever it unlinked.
             Some(Op::RemoveTreeStep(_)) => {
-                self.orphans.search_all();
-                return Wake::reaper(true);
+                for ino in &reply.orphans {
+                    self.unlinked(*ino);
+                }
+                return Wake::reaper(!reply.orphans.is_empty());
+            }
+            Some(Op::RemoveTree(_)) if !refused => {
+                if let Some(attr) = reply.attr.filter(|_| reply.orphaned) {
+                    self.unlinked(attr.ino);
+                }
+                return Wake {
+                    reap: true,
+                    work: true,
+                };
             }
             _ => {}
         }
         Wake::default()
     }
 
+    fn unlinked(&mut self, ino: u64) {
+        self.orphans.add(ino);
+        self.survey.unlinked(ino);
+    }
+
     /// The directory of a create or an unlink, if a read of it would not have to wait now.
     fn parent_to_show(&self, applied: &AppliedItem<'_>, effects: &Effects) -> Option<v1::Attr> {
         let is_plain = matches!(applied.command.op, Some(Op::Create(_) | Op::Unlink(_)));
         let is_repeated = applied.reply.position.map(Position::from) != Some(applied.position);
-        let may_wait = self.mirror || self.read_leases.may_block(effects.inos());
+        let may_wait = self.mirror || self.grants.may_block(effects.inos());
         let parent = applied.reply.parent.filter(|parent| !parent.held);
         parent.filter(|_| is_plain && !is_repeated && !may_wait)
     }
@@ -193,7 +218,7 @@ impl Soft {
 
     /// Such streams are shown a later position from here on.
     pub fn show(&mut self, pin: Arc<dyn Pinned>) {
-        for (_, outbox) in self.streams.values() {
+        for outbox in self.sessions.outboxes() {
             outbox.show(pin.position());
         }
         self.pin = Some(pin);
@@ -216,29 +241,20 @@ impl Soft {
         if self.seen < position {
             return Telling::TooEarly;
         }
-        self.tick(Instant::now());
-        if let Some(response) = response.as_mut().filter(|it| it.read_lease) {
-            // The inode that a read names is the first that it tells of.
-            let session = self.streams.get(&stream).map(|(session, _)| *session);
-            response.read_lease = session.zip(told.first()).is_some_and(|(session, told)| {
-                self.grant_read_lease(Reader { session, stream }, (told.ino, position), response)
-            });
-        }
-        let Some((session, own)) = self.streams.get(&stream) else {
+        let now = Instant::now();
+        self.tick(now);
+        let Some(session) = self.sessions.of_stream(stream) else {
             // The stream is gone: there is nobody to tell.
             *response = None;
             return Telling::Told;
         };
         let seen = self.seen;
-        let send = invalidator(&self.streams, seen);
-        // A pinned stream is told at `seq`, which it is not shown yet; others at `seen`.
-        let changed_at = |seq: u64, message| {
-            let seq = if own.is_pinned() { seq } else { seen.seq };
-            invalidate(own, Position { seq, ..seen }, message);
-        };
+        let post = self.sessions.post(seen, now);
+        let mut changes = Vec::new();
+        let mut changed_at = |seq: u64, message: v1::Invalidation| changes.push((seq, message));
         let forgotten = self.has_forgotten(position);
         for told in told {
-            self.interest.tell(stream, *told, send);
+            self.grants.grant(session, *told, post);
             if forgotten {
                 // What changed since is not known any more: everything may have, at once after what a stream is shown.
                 changed_at(position.seq + 1, everything(told.ino, told.what));
@@ -263,11 +279,13 @@ impl Soft {
                 if is_own && is_grant {
                     continue;
                 }
-                self.interest.change_for(stream, effects, |message| {
-                    if inos.contains(&message.ino) {
-                        changed_at(*seq, message);
-                    }
-                });
+                self.grants
+                    .interest
+                    .change_for(session, effects, |message| {
+                        if inos.contains(&message.ino) {
+                            changed_at(*seq, message);
+                        }
+                    });
                 // `Soft::cover` may already have passed over this stream, which was not told yet.
                 let delegated = effects.delegated().filter(|_| !is_own);
                 for ino in delegated.flat_map(|directory| files_in(directory, body)) {
@@ -275,38 +293,36 @@ impl Soft {
                 }
             }
         }
+        for (seq, message) in changes {
+            // A pinned stream is told at `seq`, which it is not shown yet; others at `seen`.
+            let is_pinned = self.sessions.outbox(session).is_some_and(Outbox::is_pinned);
+            let at = if is_pinned {
+                Position { seq, ..seen }
+            } else {
+                seen
+            };
+            self.grants
+                .invalidate(session, message, Post { at, ..post });
+        }
         if let Some(mut response) = response.take() {
+            // The inode that a read names is the first that it tells of.
+            let wanted = told.first().filter(|_| response.read_lease);
+            response.read_lease = wanted
+                .is_some_and(|it| self.grant_read_lease(session, (it.ino, position), &response));
             if let Some(v1::response::Body::Opened(opened)) = &response.body {
                 let ino = opened.attr.as_ref().map_or(0, |attr| attr.ino);
-                response.registration = self.opens.number(*session, ino);
+                response.registration = self.opens.number(session, ino);
             }
-            own.send(Outgoing::Response(response));
+            self.sessions.send(session, Outgoing::Response(response));
         }
         Telling::Told
-    }
-}
-
-fn invalidate(outbox: &Outbox, at: Position, mut message: v1::Invalidation) {
-    message.position = Some(at.into());
-    outbox.send(Outgoing::Invalidation(message));
-}
-
-/// Sends invalidations as of `at` to streams that are still there.
-pub(super) fn invalidator(
-    streams: &HashMap<StreamId, (u64, Outbox)>,
-    at: Position,
-) -> impl Fn(StreamId, v1::Invalidation) + Copy {
-    move |stream, message| {
-        if let Some((_, outbox)) = streams.get(&stream) {
-            invalidate(outbox, at, message);
-        }
     }
 }
 
 /// The inode that lost its last name by a command whose reply says `orphaned`. `None`: the reply does not name it.
 fn orphaned_by(command: &v1::Command, reply: &v1::Reply) -> Option<u64> {
     let attr = match &command.op {
-        Some(Op::Unlink(_)) => &reply.attr,
+        Some(Op::Unlink(_) | Op::RemoveTree(_)) => &reply.attr,
         Some(Op::Put(put)) if put.remove => &reply.attr,
         Some(Op::Rename(_) | Op::Put(_)) => &reply.replaced,
         _ => &None,

@@ -14,6 +14,7 @@ use crate::locks::tests::ticket;
 use crate::observer::AppliedItem;
 use crate::outbox::{Frames, outbox};
 
+mod claiming;
 mod covering;
 mod holding;
 
@@ -53,6 +54,11 @@ pub(super) async fn next(frames: &mut Frames) -> v1::ServerFrame {
 
 fn told(ino: u64, what: What) -> [Told; 1] {
     [Told { ino, what }]
+}
+
+fn lease(soft: &mut Soft, session: u64, ino: u64) {
+    soft.grants.interest.begin(session);
+    soft.grants.interest.table.grant(session, ino, What::LEASE);
 }
 
 fn position(seq: u64) -> Position {
@@ -197,7 +203,7 @@ async fn new_locks_wait_for_sessions_that_may_hold_them() {
     assert!(soft.lock(ticket(1, 3), &write_lock(true), now).is_none());
     soft.cancel(ticket(1, 3));
     assert_eq!(drain(&mut first).await, [Err(3)]);
-    assert!(soft.expired(now + TIMEOUT / 2, Duration::ZERO).is_empty());
+    assert!(soft.expired(now + TIMEOUT / 2, TIMEOUT).is_empty());
     soft.orphans_found([77, 78], false);
     assert!(soft.begin_reaps(2, now + TIMEOUT / 2).is_empty());
     // The other comes back with the lock, so it is in the way.
@@ -225,9 +231,9 @@ fn a_lock_that_waits_on_after_the_grace_period_is_one_wait() {
     assert!(soft.lock(ticket(1, 1), &write_lock(true), now).is_none());
     let _ = soft.reassert(2, &[], &[write_lock(false)]);
     let _ = soft.settle(1, now).and(soft.settle(2, now));
-    assert_eq!(soft.sessions[&1].lock_waits, 1);
+    assert_eq!(soft.sessions.get(1).unwrap().lock_waits, 1);
     soft.cancel(ticket(1, 1));
-    assert_eq!(soft.sessions[&1].lock_waits, 0);
+    assert_eq!(soft.sessions.get(1).unwrap().lock_waits, 0);
 }
 
 #[tokio::test]
@@ -466,13 +472,9 @@ async fn a_client_at_work_in_a_directory_gets_its_new_attributes_with_the_invali
         after(&mut soft, true, create(10, false)).await,
         Some(Some(10))
     );
-    soft.interest.tick(Duration::from_secs(2));
+    soft.grants.interest.tick(Duration::from_secs(2));
     assert_eq!(after(&mut soft, false, create(11, false)).await, Some(None));
     // A third client may still report the name as missing.
-    let leased = crate::read_leases::Reader {
-        session: 3,
-        stream: 103,
-    };
-    soft.read_leases.grant(leased, 7);
+    lease(&mut soft, 3, 7);
     assert_eq!(after(&mut soft, true, create(12, false)).await, Some(None));
 }

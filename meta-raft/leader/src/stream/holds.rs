@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use heliofs_proto::ids::{ALL_DIRECTORIES, Ino, Position, SessionId};
 use heliofs_proto::v1::{self, AttrFlag, FileKind, Grant, command::Op, request::Body, response};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
@@ -90,10 +89,14 @@ impl Wanted {
         self.inos.push(ino);
     }
 
-    /// Recalls all directories of other sessions. Returns what to wait for.
-    pub(super) fn recall_directories(&mut self) -> Vec<Returned> {
+    /// Recalls all directories of other sessions, and waits for those that matter below `top`.
+    pub(super) async fn recall_directories(&mut self, top: u64) -> Result<(), Corruption> {
         self.add(ALL_DIRECTORIES);
-        self.volume.soft().recall_all(self.session, ALL_DIRECTORIES)
+        let waits = self
+            .volume
+            .soft()
+            .recall_from(self.session, ALL_DIRECTORIES, |_| true);
+        self.volume.directories_returned(waits, top).await
     }
 
     /// Recalls holds that the records name as of `at`. Returns what to wait for.
@@ -119,9 +122,13 @@ impl VolumeSessions {
     pub async fn take_directories(self: &Arc<Self>) -> impl Send + use<> {
         let mut wanted = Wanted::new(self, SessionId::SYSTEM.0);
         // A silent mount defers nothing, and hears the recall when it is back.
-        let returned = join_all(wanted.recall_directories());
-        if tokio::time::timeout(SETTINGS_WAIT, returned).await.is_err() {
-            tracing::warn!("continuing before all mounts have sent their deferred operations");
+        let returned = wanted.recall_directories(Ino::ROOT.0);
+        let outcome = tokio::time::timeout(SETTINGS_WAIT, returned).await;
+        if !matches!(outcome, Ok(Ok(()))) {
+            tracing::warn!(
+                ?outcome,
+                "continuing before all mounts have sent their deferred operations"
+            );
         }
         wanted
     }

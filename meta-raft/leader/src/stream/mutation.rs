@@ -77,7 +77,7 @@ impl SessionStream {
             let barrier = stream
                 .volume
                 .soft()
-                .read_leases
+                .grants
                 .before_reply(stream.session, seq);
             barrier.passed().await;
             Ok(Done::Mutation { id, makes, reply })
@@ -164,11 +164,14 @@ impl SessionStream {
                 return Ok(self.answered_before(&command).unwrap_or(waiting));
             }
         }
-        let mut recalled = Vec::new();
-        if matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_))) {
-            // These concern directories that they don't name.
-            recalled = wanted.recall_directories();
+        if let Some(top) = self.tree_of(&command)? {
+            tokio::select! {
+                biased;
+                returned = wanted.recall_directories(top) => returned?,
+                () = self.outbox.closed() => return Err(Failed::MOVED),
+            }
         }
+        let mut recalled = Vec::new();
         loop {
             all_returned(recalled, &self.outbox).await?;
             recalled = volume.soft().wait_for_earlier(session, || named(&command));

@@ -9,7 +9,7 @@ use super::SessionStream;
 use super::holds::depends_on;
 use super::round::Read;
 use crate::Failed;
-use crate::read_leases::Barrier;
+use crate::grants::Barrier;
 use crate::reads::Answer;
 use crate::soft::Soft;
 
@@ -65,12 +65,12 @@ impl SessionStream {
     }
 
     fn barrier(&self, soft: &Soft, read: &Read, answer: &Answer, now: Instant) -> Barrier {
-        if !soft.read_leases.is_blocking() {
+        if !soft.grants.is_blocking() {
             return Barrier::default();
         }
         let named = depends_on(&read.body, answer).into_iter().map(|it| it.0);
         let inos = named.chain(answer.told.iter().map(|told| told.ino));
-        soft.read_leases.before_showing(self.session, inos, now)
+        soft.grants.before_showing(self.session, inos, now)
     }
 }
 

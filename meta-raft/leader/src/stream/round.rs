@@ -150,6 +150,9 @@ impl SessionStream {
         if round.attempt == RECALLS_MAX {
             wanted.add(ALL_HOLDS);
         }
+        if round.ping != 0 {
+            leader.log_contact(volume, session).await;
+        }
         // A command that was committed confirms the leader, too.
         if !self.grant(&mut reads).await? && needs_quorum {
             leader.node.linearizable().await?;

@@ -1,4 +1,4 @@
-//! Recalls the delegations below a directory before another session renames it.
+//! Recalls the delegations below a directory before another session renames, removes or counts it.
 //!
 //! The rename publishes every file below the directory, so what other mounts have closed there must
 //! commit first. The core cannot enforce this, because the command does not name those files.
@@ -6,13 +6,14 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use heliofs_proto::ids::{Ino, Position};
-use heliofs_proto::v1::{self, FileKind, Grant};
-use meta_core::query::{self, QueryError};
+use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS, Ino, Position};
+use heliofs_proto::v1::{self, FileKind, Grant, QuotaKind, command::Op};
+use meta_core::query;
 use meta_core::{Corruption, View};
 
 use super::holds::Wanted;
 use super::{SessionStream, all_returned};
+use crate::delegations::{Delegation, Trees, Whose, found};
 use crate::{Failed, reads};
 
 /// A tree with more entries is not walked, since that would take more than a few milliseconds.
@@ -21,15 +22,6 @@ const WALK_ENTRIES_MAX: usize = 2048;
 /// How long a rename may occupy its session's window before the session is told to ask again. A
 /// healthy mount flushes its closed files in about a second.
 const RECALL_WAIT: Duration = Duration::from_secs(3);
-
-/// Turns a verdict into `None`. The core judges the rename itself.
-fn found<T>(result: Result<T, QueryError>) -> Result<Option<T>, Corruption> {
-    match result {
-        Ok(found) => Ok(Some(found)),
-        Err(QueryError::Refused(_)) => Ok(None),
-        Err(QueryError::Corrupt(corruption)) => Err(corruption),
-    }
-}
 
 impl SessionStream {
     /// Waits until other sessions have returned their delegations below what `rename` moves.
@@ -55,9 +47,15 @@ impl SessionStream {
             let inos = match walked {
                 Some(inos) => inos,
                 None => {
-                    // Outside delegated directories, a file stays open until it has been flushed.
-                    all_returned(wanted.recall_directories(), &self.outbox).await?;
-                    records.snapshot_view(|view| self.open_below(view, &tops))?
+                    wanted.add(ALL_DIRECTORIES);
+                    self.recall_trees(&tops, ALL_DIRECTORIES).await?;
+                    let mut inos = records.snapshot_view(|view| self.open_below(view, &tops))?;
+                    let indexed = self
+                        .volume
+                        .delegations(Whose::AllBut(self.session), &tops)
+                        .await?;
+                    inos.extend(indexed.iter().map(|it| it.ino));
+                    inos
                 }
             };
             let (held, at) = records.snapshot_view(|view| self.held_by_others(view, &inos))?;
@@ -72,6 +70,42 @@ impl SessionStream {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Recalls `all` from the other sessions that have such a delegation in the trees at `tops`.
+    pub(super) async fn recall_trees(&self, tops: &[u64], all: u64) -> Result<(), Failed> {
+        let (volume, session) = (&self.volume, self.session);
+        if !volume.soft().has_other_holders(session) {
+            return Ok(());
+        }
+        let held = volume.delegations(Whose::AllBut(session), tops).await?;
+        let counts = |it: &&Delegation| it.stands && (it.is_directory || all == ALL_HOLDS);
+        let mut holders: HashSet<u64> = held.iter().filter(counts).map(|it| it.session).collect();
+        for &top in tops {
+            let holds = |view: &&dyn View| query::holds(view, volume.id, Ino(top));
+            let [_, cover] = self.leader.records().snapshot_view(holds)?;
+            holders.extend(cover.map(|it| it.session));
+        }
+        let waits = volume
+            .soft()
+            .recall_from(session, all, |it| holders.contains(&it));
+        let waits = Vec::from_iter(waits.into_iter().map(|it| it.1));
+        all_returned(waits, &self.outbox).await
+    }
+
+    /// The tree in which a command concerns directories that it does not name.
+    pub(super) fn tree_of(&self, command: &v1::Command) -> Result<Option<u64>, Corruption> {
+        Ok(match &command.op {
+            Some(Op::QuotaSet(op)) if op.kind() == QuotaKind::Directory => Some(op.id),
+            Some(Op::QuotaSet(_)) => Some(Ino::ROOT.0),
+            Some(Op::RemoveTree(op)) => {
+                let (volume, parent) = (self.volume.id, Ino(op.parent));
+                let lookup = |view: &&dyn View| query::lookup(view, volume, parent, &op.name);
+                let top = found(self.leader.records().snapshot_view(lookup))?;
+                Some(top.map_or(op.parent, |attr| attr.ino))
+            }
+            _ => None,
+        })
     }
 
     fn moved_directories(
@@ -120,22 +154,14 @@ impl SessionStream {
         Ok(Some(held))
     }
 
-    /// The files in these trees that other sessions have open and whose records name a holder.
+    /// The files in these trees that sessions without an index have open and whose records name a
+    /// holder. Outside delegated directories, a file stays open until it has been flushed.
     fn open_below(&self, view: &impl View, tops: &[u64]) -> Result<Vec<u64>, Corruption> {
-        let attr_of = |ino| found(query::get_attr(view, self.volume.id, Ino(ino)));
-        let open = self.volume.soft().open_in_other_sessions(self.session);
-        let (mut below, mut outside) = (Vec::new(), HashSet::new());
+        let open = self.volume.soft().open_in_unindexed(self.session);
+        let (mut trees, mut below) = (Trees::new(self.volume.id, tops), Vec::new());
         for ino in open {
-            let Some(file) = attr_of(ino)?.filter(|attr| attr.held && attr.nlink > 0) else {
-                continue;
-            };
-            let (mut at, mut path) = (file.parent, HashSet::new());
-            while !tops.contains(&at) && !outside.contains(&at) && path.insert(at) {
-                at = attr_of(at)?.map_or(at, |attr| attr.parent);
-            }
-            match tops.contains(&at) {
-                true => below.push(ino),
-                false => outside.extend(path),
+            if trees.find(view, ino)?.is_some_and(|attr| attr.held) {
+                below.push(ino);
             }
         }
         Ok(below)

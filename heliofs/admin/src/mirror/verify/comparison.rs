@@ -84,6 +84,7 @@ fn name(key: &bytes::Bytes) -> String {
         Tag::Session if keys::is_retention(key) => "retention".to_owned(),
         Tag::Session if keys::number(key, 0).is_none() => "reservations".to_owned(),
         Tag::Session if number(0) == 0 => format!("inline appends of inode {}", number(1)),
+        Tag::Session if meta_core::claims::is_key(key) => "claims of sessions".to_owned(),
         Tag::Session => format!("session {:016x}", number(0)),
         Tag::Mount if number(0) == 0 => "reservations".to_owned(),
         Tag::Mount => format!("mount {:016x}", number(0)),

@@ -1,7 +1,9 @@
 //! What programs have written and closed, and mounts hold back. Commands that copy from a volume, or give it away, get it in first.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
 use heliofs_sdk::{Error, Result};
 use meta_client::{ClientError, Session};
@@ -41,10 +43,30 @@ pub(crate) fn show(unstored: &[v1::Unstored]) -> String {
 ///
 /// Errors: one can't.
 pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result<()> {
-    let (mut call, mut said) = (0, Instant::now());
+    store(session, 0, say).await
+}
+
+/// Like [`store_all`], but a silent mount matters only if it has a delegation below `path`.
+pub(crate) async fn store_below(
+    session: &Session,
+    path: &Path,
+    say: impl Fn(String),
+) -> Result<()> {
+    let path = Bytes::copy_from_slice(path.as_os_str().as_encoded_bytes());
+    let (walked, _) = session.walk(path).await?;
+    store(session, walked.last().map_or(0, |attr| attr.ino), say).await
+}
+
+async fn store(session: &Session, below: u64, say: impl Fn(String)) -> Result<()> {
+    let (mut call, mut sessions, mut said) = (0, Vec::new(), Instant::now());
     loop {
         let wait_ms = WAIT.as_millis() as u32;
-        let asked = session.maintain(Ask::StoreAll(v1::StoreAll { call, wait_ms }));
+        let asked = session.maintain(Ask::StoreAll(v1::StoreAll {
+            call,
+            wait_ms,
+            below,
+            sessions,
+        }));
         let stored = match asked.await {
             Ok(Answer::Stored(stored)) => stored,
             // A node of an earlier release, where mounts are asked file by file.
@@ -62,6 +84,6 @@ pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result
             say(format!("waiting: {}", show(&stored.unstored)));
             said = Instant::now();
         }
-        call = stored.call;
+        (call, sessions) = (stored.call, stored.sessions);
     }
 }

@@ -5,7 +5,6 @@ use heliofs_proto::v1::response::Body;
 
 use super::super::holding::ALONE_FOR;
 use super::*;
-use crate::read_leases::Reader;
 
 const DIRECTORY: u64 = 10;
 const SECOND: Duration = Duration::from_secs(1);
@@ -86,7 +85,7 @@ fn use_before_a_burst_does_not_prevent_a_grant_unless_the_session_has_just_had_o
 
 #[tokio::test]
 async fn a_grant_waits_until_others_have_dropped_the_permissions_of_covered_files() {
-    let (mut soft, [(_, mut holder), (outbox, mut reader)], now) = two();
+    let (mut soft, [(_, mut holder), (_, mut reader)], now) = two();
     for (stream, ino) in [(101, 11), (102, 11), (102, 12)] {
         tell(&mut soft, stream, ino, None);
     }
@@ -96,7 +95,7 @@ async fn a_grant_waits_until_others_have_dropped_the_permissions_of_covered_file
     let kinds = Vec::from_iter(sent.iter().map(|it| (it.ino, it.attr, it.confirm != 0)));
     assert_eq!(kinds, [(11, true, false), (11, true, true)]);
     assert!(covered.as_mut().now_or_never().is_none());
-    outbox.confirmed(&[sent[1].confirm]);
+    soft.grants.confirmed(2, &[sent[1].confirm]);
     assert!(covered.now_or_never().is_some());
     assert!(drain(&mut holder).await.is_empty());
 }
@@ -104,12 +103,12 @@ async fn a_grant_waits_until_others_have_dropped_the_permissions_of_covered_file
 #[tokio::test]
 async fn a_grant_recalls_the_read_leases_of_everybody_but_the_holder() {
     let (mut soft, [(_, mut holder), (_, mut reader)], now) = two();
-    for (session, stream) in [(1, 101), (2, 102)] {
-        soft.read_leases.grant(Reader { session, stream }, 11);
+    for session in [1, 2] {
+        lease(&mut soft, session, 11);
     }
     soft.cover((1, DIRECTORY), &mut page(), now).await;
     assert!(next(&mut reader).await.invalidations[0].recalls_read_lease);
-    assert!(!soft.read_leases.before_showing(1, [11], now).is_empty());
+    assert!(!soft.grants.before_showing(1, [11], now).is_empty());
     assert!(drain(&mut holder).await.is_empty());
     let _ = soft.applied(&chmod(6, 1, 11), now);
     assert!(next(&mut holder).await.invalidations[0].recalls_read_lease);

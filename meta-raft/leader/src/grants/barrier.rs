@@ -12,12 +12,22 @@ use tokio::sync::watch;
 /// The numbers of one reader's recalls that it has not answered.
 pub(super) type Unanswered = watch::Sender<BTreeSet<u64>>;
 
+/// Why a client was asked. A barrier merges the spans of one session that have the same cause.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Cause {
+    /// Its leases are recalled.
+    Change,
+    /// The same, for changes that it made itself, so its kernel knows of them.
+    OwnChange,
+    /// This request for a confirmation. Its kernel may be busy with others, so they stay apart.
+    Confirmation(u64),
+}
+
 /// Some recalls of one reader.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
     pub session: u64,
-    /// The reader made the changes itself, so its kernel knows of them.
-    pub is_own: bool,
+    pub cause: Cause,
     pub first: u64,
     pub last: u64,
     /// When the reader stops using the leases even if no recall reaches it.
@@ -37,9 +47,26 @@ impl Span {
 
 /// See the module. Clones are cheap.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Barrier(Option<Arc<BTreeMap<(u64, bool), Span>>>);
+pub(crate) struct Barrier(Option<Arc<BTreeMap<(u64, Cause), Span>>>);
 
 impl Barrier {
+    /// One that lasts until grants expire that cannot be recalled, if there are any.
+    pub(super) fn until(expires: Option<Instant>) -> Self {
+        let (session, cause) = (super::NOBODY, Cause::Confirmation(0));
+        Self(expires.map(|expires| {
+            let unanswered = Unanswered::new(BTreeSet::from([0]));
+            let span = Span {
+                session,
+                cause,
+                first: 0,
+                last: 0,
+                expires,
+                unanswered,
+            };
+            Arc::new(BTreeMap::from([((session, cause), span)]))
+        }))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.spans().next().is_none()
     }
@@ -52,7 +79,7 @@ impl Barrier {
     pub(super) fn add<'a>(&mut self, spans: impl IntoIterator<Item = &'a Span>, now: Instant) {
         for span in spans.into_iter().filter(|span| span.is_pending(now)) {
             let known = Arc::make_mut(self.0.get_or_insert_default());
-            let key = (span.session, span.is_own);
+            let key = (span.session, span.cause);
             let known = known.entry(key).or_insert_with(|| span.clone());
             known.first = known.first.min(span.first);
             known.last = known.last.max(span.last);
@@ -66,14 +93,14 @@ impl Barrier {
 
     /// Leaves out what `session` has caused itself. The recall reaches it before any response.
     pub(super) fn seen_by(mut self, session: u64) -> Self {
-        let own = (session, true);
+        let own = (session, Cause::OwnChange);
         if let Some(spans) = self.0.as_mut().filter(|it| it.contains_key(&own)) {
             Arc::make_mut(spans).remove(&own);
         }
         self
     }
 
-    /// Waits until every lease has been returned or has expired.
+    /// Waits until every recall has been answered or has expired.
     pub(crate) async fn passed(self) {
         for span in self.spans() {
             let mut unanswered = span.unanswered.subscribe();

@@ -1,0 +1,250 @@
+//! What each session may hold, so that a new leader waits for an absent session only there.
+//!
+//! The keys have the tag of sessions, which dumps of every release leave out, and `u64::MAX` in
+//! the place of a session. A kind, a session and an inode follow.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use heliofs_proto::ids::{SessionId, VolumeId};
+use heliofs_proto::v1::{self, session_note::Fact};
+use prost::Message;
+
+use crate::change::Corruption;
+use crate::codec::{Reader, Writer};
+use crate::keys::{self, Tag};
+use crate::records::{InodeRecord, OrphanRecord, Record};
+use crate::txn::Txn;
+use crate::view::{Overlay, View};
+
+/// The feature version from which these records exist.
+pub const CORE_LEVEL: u32 = crate::limits::CORE_LEVEL_SMALL_DATA;
+
+/// Records of each kind that one `SessionEnd` removes, beside the session's replies.
+const REMOVED_PER_END: usize = 150;
+
+const SURVEY: u64 = 0;
+
+/// What a record says about its session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Kind {
+    /// For how many milliseconds it has been silent. A session without this record began at an
+    /// earlier feature version, and may hold more than its other records say.
+    Silence = 1,
+    /// It may have locks on the inode.
+    Lock = 2,
+    /// The inode names it as the delegation holder. The delegation may have been revoked.
+    Delegation = 3,
+}
+
+/// One record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Claim {
+    /// Whose it is.
+    pub session: u64,
+    /// 0 for [`Kind::Silence`].
+    pub ino: u64,
+    /// 0 for the other kinds.
+    pub silent_ms: u64,
+}
+
+struct Number(u64);
+
+impl Record for Number {
+    fn encode(&self) -> Bytes {
+        let mut w = Writer::record(1);
+        w.varint(self.0);
+        w.finish()
+    }
+
+    fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
+        let mut r = Reader::record(key, value, 1)?;
+        let number = r.varint()?;
+        r.end()?;
+        Ok(Self(number))
+    }
+}
+
+struct Survey(v1::OrphanSurvey);
+
+impl Record for Survey {
+    fn encode(&self) -> Bytes {
+        let mut w = Writer::record(1);
+        w.rest(&self.0.encode_to_vec());
+        w.finish()
+    }
+
+    fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
+        let mut r = Reader::record(key, value, 1)?;
+        let survey = v1::OrphanSurvey::decode(r.rest());
+        survey.map(Self).map_err(|_| r.corrupt("orphan survey"))
+    }
+}
+
+pub(crate) fn key(volume: VolumeId, numbers: &[u64]) -> Bytes {
+    let mut key = BytesMut::from(&keys::session(volume, SessionId(u64::MAX))[..]);
+    for number in numbers {
+        key.put_u64(*number);
+    }
+    key.freeze()
+}
+
+/// Whether this is the key of one of these records.
+pub fn is_key(key: &[u8]) -> bool {
+    Tag::of(key) == Some(Tag::Session) && keys::number(key, 0) == Some(u64::MAX)
+}
+
+fn decode(key: &[u8], value: &Bytes) -> Result<Claim, Corruption> {
+    let numbers = keys::number(key, 2).zip(keys::number(key, 3));
+    let (session, ino) = numbers.ok_or_else(|| Corruption::Record {
+        key: key.to_vec(),
+        why: "key is too short",
+    })?;
+    Ok(Claim {
+        session,
+        ino,
+        silent_ms: Number::decode(key, value)?.0,
+    })
+}
+
+/// Checks that one of these records can be decoded.
+pub(crate) fn check(key: &[u8], value: &Bytes) -> Result<(), Corruption> {
+    if keys::number(key, 1) == Some(SURVEY) {
+        Survey::decode(key, value).map(drop)
+    } else {
+        decode(key, value).map(drop)
+    }
+}
+
+/// Up to `max` records of one session or of all, ordered by session and inode.
+pub fn list(
+    view: &impl View,
+    volume: VolumeId,
+    kind: Kind,
+    session: Option<u64>,
+    after: Option<Claim>,
+    max: usize,
+) -> Result<Vec<Claim>, Corruption> {
+    let prefix = Vec::from_iter(std::iter::once(kind as u64).chain(session));
+    let (mut from, to) = keys::prefix_range(&key(volume, &prefix));
+    if let Some(last) = after {
+        from = keys::after(&key(volume, &[kind as u64, last.session, last.ino]));
+    }
+    let found = view.scan(&from, &to, max)?;
+    found
+        .iter()
+        .map(|(key, value)| decode(key, value))
+        .collect()
+}
+
+/// The survey that a leader has left for its successors.
+pub fn survey(view: &impl View, volume: VolumeId) -> Result<Option<v1::OrphanSurvey>, Corruption> {
+    let key = key(volume, &[SURVEY]);
+    let found = view.get(&key)?.map(|value| Survey::decode(&key, &value));
+    Ok(found.transpose()?.map(|survey| survey.0))
+}
+
+fn silence_key(volume: VolumeId, session: u64) -> Bytes {
+    key(volume, &[Kind::Silence as u64, session, 0])
+}
+
+pub(crate) fn begin<V: View>(txn: &mut Txn<V>, session: SessionId) -> Result<(), Corruption> {
+    if txn.core_level < CORE_LEVEL {
+        return Ok(());
+    }
+    txn.put(silence_key(txn.volume, session.0), &Number(0))
+}
+
+/// Removes records of a session that has ended. Returns whether none is left.
+pub(crate) fn end<V: View>(txn: &mut Txn<V>, session: SessionId) -> Result<bool, Corruption> {
+    if txn.core_level < CORE_LEVEL {
+        return Ok(true);
+    }
+    txn.remove(silence_key(txn.volume, session.0))?;
+    let mut done = true;
+    for kind in [Kind::Lock, Kind::Delegation] {
+        let (from, to) = keys::prefix_range(&key(txn.volume, &[kind as u64, session.0]));
+        let found = txn.scan(&from, &to, REMOVED_PER_END)?;
+        done &= found.len() < REMOVED_PER_END;
+        for (key, _) in found {
+            txn.remove(key)?;
+        }
+    }
+    Ok(done)
+}
+
+/// Records what the leader says in a `Yield`.
+pub(crate) fn note<V: View>(txn: &mut Txn<V>, op: &v1::Yield) -> Result<(), Corruption> {
+    let volume = txn.volume;
+    for note in &op.notes {
+        if !txn.exists(&keys::session(volume, SessionId(note.session)))? {
+            continue;
+        }
+        let lock = |ino| key(volume, &[Kind::Lock as u64, note.session, ino]);
+        match note.fact {
+            Some(Fact::Claim(ino)) => txn.put(lock(ino), &Number(0))?,
+            Some(Fact::Release(ino)) => txn.remove(lock(ino))?,
+            Some(Fact::SilentMs(ms)) => txn.put(silence_key(volume, note.session), &Number(ms))?,
+            None => {}
+        }
+    }
+    match &op.survey {
+        Some(survey) if survey.absent.is_empty() => txn.remove(key(volume, &[SURVEY])),
+        Some(survey) => txn.put(key(volume, &[SURVEY]), &Survey(survey.clone())),
+        None => Ok(()),
+    }
+}
+
+/// Makes the index follow the inodes that a command has changed, whichever op did that.
+pub(crate) fn index_delegations<V: View>(
+    overlay: &mut Overlay<V>,
+    volume: VolumeId,
+) -> Result<(), Corruption> {
+    for change in overlay.changes_in(keys::tag_range(volume, Tag::Inode)) {
+        let holder = |value: &Option<Bytes>| -> Result<Option<u64>, Corruption> {
+            let Some(value) = value else { return Ok(None) };
+            let holder = InodeRecord::decode(&change.key, value)?.holder;
+            Ok(holder.map(|holder| holder.session.0))
+        };
+        let (old, new) = (holder(&change.old)?, holder(&change.new)?);
+        if old == new {
+            continue;
+        }
+        let ino = keys::number(&change.key, 0).expect("the command has made the key");
+        for (session, value) in [(old, None), (new, Some(Number(0).encode()))] {
+            if let Some(session) = session {
+                overlay.set(key(volume, &[Kind::Delegation as u64, session, ino]), value)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Indexes a delegation that is granted to its holder again. The earlier grant may be older than
+/// the index.
+pub(crate) fn regranted<V: View>(
+    txn: &mut Txn<V>,
+    session: SessionId,
+    ino: u64,
+) -> Result<(), Corruption> {
+    if txn.core_level < CORE_LEVEL {
+        return Ok(());
+    }
+    let key = key(txn.volume, &[Kind::Delegation as u64, session.0, ino]);
+    txn.put(key, &Number(0))
+}
+
+/// Gives new orphans the `record` with their command's time. A deferred operation brings an
+/// earlier time, with which its orphan would pass for one that a survey has covered.
+pub(crate) fn date_orphans<V: View>(
+    overlay: &mut Overlay<V>,
+    volume: VolumeId,
+    record: &OrphanRecord,
+) -> Result<(), Corruption> {
+    for change in overlay.changes_in(keys::tag_range(volume, Tag::Orphan)) {
+        if change.new.is_some() {
+            overlay.set(change.key, Some(record.encode()))?;
+        }
+    }
+    Ok(())
+}

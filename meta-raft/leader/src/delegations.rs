@@ -1,0 +1,162 @@
+//! Finds the delegations in a tree from their index, so that work on the tree waits for no other.
+
+use std::collections::{HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::{Ino, VolumeId};
+use heliofs_proto::v1::{self, FileKind};
+use meta_core::claims::{self, Claim, Kind};
+use meta_core::query::{self, QueryError};
+use meta_core::{Corruption, View};
+use tokio::sync::oneshot::error::TryRecvError;
+
+use crate::hub::VolumeSessions;
+use crate::recalls::Returned;
+
+/// Entries of the index that are read before others get the thread.
+const PAGE: usize = 256;
+
+/// How often a wait looks for sessions whose lease has ended.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Turns a verdict into `None`.
+pub(crate) fn found<T>(result: Result<T, QueryError>) -> Result<Option<T>, Corruption> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(QueryError::Refused(_)) => Ok(None),
+        Err(QueryError::Corrupt(corruption)) => Err(corruption),
+    }
+}
+
+/// Tells which inodes are in some trees, and reads each ancestor once.
+pub(crate) struct Trees {
+    volume: VolumeId,
+    is_inside: HashMap<u64, bool>,
+}
+
+impl Trees {
+    pub(crate) fn new(volume: VolumeId, tops: &[u64]) -> Self {
+        let is_inside = tops.iter().map(|top| (*top, true)).collect();
+        Self { volume, is_inside }
+    }
+
+    /// The attributes of `ino` if it may be inside. A file records only one of its directories, so
+    /// that is so for every file with several names, and for one whose directory is gone.
+    pub(crate) fn find(
+        &mut self,
+        view: &impl View,
+        ino: u64,
+    ) -> Result<Option<v1::Attr>, Corruption> {
+        let volume = self.volume;
+        let attr_of = |ino| found(query::get_attr(view, volume, Ino(ino)));
+        let Some(attr) = attr_of(ino)?.filter(|attr| attr.nlink > 0) else {
+            return Ok(None);
+        };
+        let has_links = attr.kind() != FileKind::Directory && attr.nlink > 1;
+        if has_links || self.is_inside.get(&ino) == Some(&true) {
+            return Ok(Some(attr));
+        }
+        let (mut at, mut path) = (attr.parent, HashSet::new());
+        let is_inside = loop {
+            if let Some(known) = self.is_inside.get(&at) {
+                break *known;
+            }
+            if at == Ino::ROOT.0 || !path.insert(at) {
+                break false;
+            }
+            match attr_of(at)? {
+                Some(directory) => at = directory.parent,
+                None => break true,
+            }
+        };
+        self.is_inside
+            .extend(path.into_iter().map(|it| (it, is_inside)));
+        Ok(is_inside.then_some(attr))
+    }
+}
+
+/// Whose delegations are wanted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Whose {
+    Only(u64),
+    AllBut(u64),
+}
+
+/// A delegation whose return has not been logged.
+pub(crate) struct Delegation {
+    pub session: u64,
+    pub ino: u64,
+    pub is_directory: bool,
+    /// It has not been revoked.
+    pub stands: bool,
+}
+
+impl VolumeSessions {
+    /// The indexed delegations in the trees at `tops`.
+    pub(crate) async fn delegations(
+        &self,
+        whose: Whose,
+        tops: &[u64],
+    ) -> Result<Vec<Delegation>, Corruption> {
+        let only = match whose {
+            Whose::Only(session) => Some(session),
+            Whose::AllBut(_) => None,
+        };
+        let (mut trees, mut all) = (Trees::new(self.id, tops), Vec::new());
+        let mut after: Option<Claim> = None;
+        loop {
+            after = self.records.snapshot_view(|view| {
+                let page = claims::list(view, self.id, Kind::Delegation, only, after, PAGE)?;
+                for claim in page.iter().filter(|it| whose != Whose::AllBut(it.session)) {
+                    if let Some(attr) = trees.find(view, claim.ino)? {
+                        all.push(Delegation {
+                            session: claim.session,
+                            ino: claim.ino,
+                            is_directory: attr.kind() == FileKind::Directory,
+                            stands: query::holds(view, self.id, Ino(claim.ino))?[0].is_some(),
+                        });
+                    }
+                }
+                Ok::<_, Corruption>(page.get(PAGE - 1).copied())
+            })?;
+            if after.is_none() {
+                return Ok(all);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits for the sessions that were asked to return all directories, but not for a silent one
+    /// that has none in the tree at `top`. It hears the recall before it can defer anything again.
+    pub(crate) async fn directories_returned(
+        &self,
+        mut waits: Vec<(u64, Returned)>,
+        top: u64,
+    ) -> Result<(), Corruption> {
+        let mut checked = HashSet::new();
+        loop {
+            waits.retain_mut(|(_, returned)| returned.try_recv() == Err(TryRecvError::Empty));
+            let mut lapsed = self.lapsed(waits.iter().map(|it| it.0).collect());
+            lapsed.retain(|session| checked.insert(*session));
+            for session in lapsed {
+                let held = self.delegations(Whose::Only(session), &[top]).await?;
+                if !held.iter().any(|it| it.is_directory && it.stands) {
+                    waits.retain(|it| it.0 != session);
+                }
+            }
+            let Some((_, returned)) = waits.last_mut() else {
+                return Ok(());
+            };
+            if tokio::time::timeout(LOOK, returned).await.is_ok() {
+                waits.pop();
+            }
+        }
+    }
+
+    /// Keeps the sessions of which `Soft::has_lapsed` is true.
+    pub(crate) fn lapsed(&self, mut sessions: Vec<u64>) -> Vec<u64> {
+        let (soft, now) = (self.soft(), Instant::now());
+        sessions.retain(|session| soft.has_lapsed(*session, self.lease, now));
+        sessions
+    }
+}

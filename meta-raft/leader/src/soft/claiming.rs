@@ -1,0 +1,119 @@
+//! Keeps the [claims](crate::claims) in step with the sessions and their locks.
+
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::{ALL_HOLDS, VolumeId};
+use heliofs_proto::v1::Grant;
+use meta_core::claims::{self, Kind};
+use meta_core::{Corruption, View};
+
+use super::Soft;
+use crate::claims::KEPT_FOR;
+use crate::hub::SessionTimings;
+use crate::outbox::LEASE_SLACK;
+
+/// A dead session's silence is recorded this often before it expires. A leader change loses what
+/// has passed since the last time.
+const SILENCE_STEPS: u32 = 10;
+
+impl Soft {
+    /// Whether the volume's records have claims that count here. A mirror's are the source's.
+    pub(crate) fn has_claims(&self) -> bool {
+        self.knows_claims && !self.mirror
+    }
+
+    /// Takes over what earlier leaders have recorded. Unless they were `of_this_cluster`, the last
+    /// of their notes may be missing, so the grace period applies in full.
+    pub(crate) fn inherit(
+        &mut self,
+        view: &impl View,
+        volume: VolumeId,
+        timings: &SessionTimings,
+        of_this_cluster: bool,
+    ) -> Result<(), Corruption> {
+        let all = |kind| -> Result<Vec<claims::Claim>, Corruption> {
+            let mut all: Vec<claims::Claim> = Vec::new();
+            loop {
+                let (after, max) = (all.last().copied(), meta_core::query::PAGE_MAX);
+                let page = claims::list(view, volume, kind, None, after, max)?;
+                if page.is_empty() {
+                    return Ok(all);
+                }
+                all.extend(page);
+            }
+        };
+        // No session ends before a lease of the last leader can have expired.
+        let silence_max = timings.timeout.saturating_sub(2 * timings.lease);
+        for record in all(Kind::Silence)? {
+            let Some(known) = self.sessions.get_mut(record.session) else {
+                continue;
+            };
+            let silence = Duration::from_millis(record.silent_ms);
+            self.claims.indexed(record.session, silence);
+            if of_this_cluster {
+                known.silent_before = silence.min(silence_max);
+                self.claims.trust(record.session);
+            }
+        }
+        for claim in all(Kind::Lock)? {
+            if self.knows(claim.session) {
+                let began = self.began();
+                self.claims.inherit(claim.session, claim.ino, began);
+            }
+        }
+        self.survey.current = claims::survey(view, volume)?;
+        self.survey.is_outdated = self.survey.current.is_some() && !of_this_cluster;
+        Ok(())
+    }
+
+    /// Queues the notes that time has made necessary.
+    pub(crate) fn review_claims(&mut self, timings: &SessionTimings, now: Instant) {
+        if !self.has_claims() {
+            return;
+        }
+        for (ino, session) in self.locks.iter() {
+            self.claims.claim(session, ino, now);
+        }
+        // A healthy client is heard several times in one lease.
+        let lapse = 2 * timings.lease;
+        let step = (timings.timeout / SILENCE_STEPS).max(lapse);
+        let mut unindexed = Vec::new();
+        for (&id, known) in self.sessions.iter().filter(|(_, it)| !it.ending) {
+            let silence = known.silence(now);
+            self.claims.silent(id, silence, step);
+            if self.grace.is_awaited(id) {
+                continue;
+            }
+            let kept_for = if silence < lapse {
+                KEPT_FOR
+            } else {
+                Duration::ZERO
+            };
+            self.claims.release_unused(id, kept_for, now);
+            if known.stream.is_some() && !self.claims.is_indexed(id) {
+                unindexed.push((id, known.may_hold()));
+            }
+        }
+        for (session, may_hold) in unindexed {
+            if may_hold && self.claims.begin_indexing(session) {
+                let (ino, number) = (ALL_HOLDS, self.begin_call(0));
+                // Nobody waits, so a silent session does not lose its delegations for this.
+                drop(self.ask(Grant {
+                    ino,
+                    session,
+                    number,
+                }));
+            } else if self.recalls.asked_of(session).next().is_none() {
+                self.claims.finish_indexing(session);
+            }
+        }
+    }
+
+    /// Whether the index shows all that the session holds, and the session cannot acknowledge
+    /// anything more before it has heard what it is sent now.
+    pub(crate) fn has_lapsed(&self, session: u64, lease: Duration, now: Instant) -> bool {
+        let known = self.sessions.get(session);
+        self.claims.is_indexed(session)
+            && known.is_some_and(|it| now >= it.heard + lease + LEASE_SLACK)
+    }
+}

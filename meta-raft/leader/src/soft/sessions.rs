@@ -1,0 +1,201 @@
+//! The sessions of one volume: their streams, and when each was last heard.
+
+use std::collections::{HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::Position;
+use heliofs_proto::v1;
+
+use super::ClientFacts;
+use super::storing::Storing;
+use crate::grants::Post;
+use crate::interest::StreamId;
+use crate::outbox::{Outbox, Outgoing};
+
+pub(crate) struct Session {
+    pub(super) facts: ClientFacts,
+    /// When a frame last came, or when the term began.
+    pub(super) heard: Instant,
+    /// For how long earlier leaders had not heard it.
+    pub(super) silent_before: Duration,
+    pub(super) stream: Option<(StreamId, Outbox)>,
+    /// It has attached in this term: it is known whether it may hold anything, or hold anything back.
+    met: bool,
+    /// When its stream ended.
+    pub(super) left: Option<Instant>,
+    /// A SessionEnd is proposed, or is about to be.
+    pub(super) ending: bool,
+    /// It is being ended although its client may be running.
+    pub(super) evicted: bool,
+    /// See [`Outbox::name_lifetime`].
+    pub(crate) name_lifetime: Option<Duration>,
+    /// See `Hello.follows_promotion`.
+    pub(super) follows_promotion: bool,
+    /// Its latest report.
+    pub(super) activity: Option<v1::ClientActivity>,
+    pub(super) lock_waits: usize,
+    pub(super) storing: Storing,
+}
+
+impl Session {
+    fn silent_since(heard: Instant) -> Self {
+        Self {
+            facts: ClientFacts::default(),
+            heard,
+            silent_before: Duration::ZERO,
+            stream: None,
+            met: false,
+            left: None,
+            ending: false,
+            evicted: false,
+            name_lifetime: None,
+            follows_promotion: false,
+            activity: None,
+            lock_waits: 0,
+            storing: Storing::default(),
+        }
+    }
+
+    pub(super) fn hear(&mut self, now: Instant) {
+        (self.heard, self.silent_before) = (now, Duration::ZERO);
+    }
+
+    /// For how long no leader has heard it. Time without a leader does not count.
+    pub(super) fn silence(&self, now: Instant) -> Duration {
+        self.silent_before + now.saturating_duration_since(self.heard)
+    }
+
+    /// Unless it has attached in this term and said otherwise.
+    pub(super) fn may_hold(&self) -> bool {
+        !self.met || self.facts.takes_leases || self.facts.takes_directories
+    }
+
+    /// When a client that confirms invalidations stops using its caches unless it is heard again.
+    pub(crate) fn caches_expire(&self) -> Option<Instant> {
+        Some(self.heard + self.name_lifetime?)
+    }
+
+    pub(crate) fn may_use_caches(&self, now: Instant) -> bool {
+        (!self.ending || self.evicted) && self.caches_expire().is_some_and(|it| now < it)
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    all: HashMap<u64, Session>,
+    by_stream: HashMap<StreamId, u64>,
+    /// Those of which [`Session::may_hold`] is true. Every read asks whether there are any.
+    holders: HashSet<u64>,
+}
+
+impl Sessions {
+    pub(crate) fn get(&self, session: u64) -> Option<&Session> {
+        self.all.get(&session)
+    }
+
+    pub(super) fn get_mut(&mut self, session: u64) -> Option<&mut Session> {
+        self.all.get_mut(&session)
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&u64, &Session)> {
+        self.all.iter()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut Session)> {
+        self.all.iter_mut()
+    }
+
+    /// The sessions other than `by` that may have delegations.
+    pub(super) fn other_holders(&self, by: u64) -> impl Iterator<Item = u64> {
+        self.holders.iter().copied().filter(move |it| *it != by)
+    }
+
+    pub(super) fn of_stream(&self, stream: StreamId) -> Option<u64> {
+        self.by_stream.get(&stream).copied()
+    }
+
+    pub(super) fn stream_of(&self, session: u64) -> Option<StreamId> {
+        Some(self.get(session)?.stream.as_ref()?.0)
+    }
+
+    pub(crate) fn outbox(&self, session: u64) -> Option<&Outbox> {
+        Some(&self.get(session)?.stream.as_ref()?.1)
+    }
+
+    pub(super) fn outboxes(&self) -> impl Iterator<Item = &Outbox> {
+        self.all
+            .values()
+            .filter_map(|it| Some(&it.stream.as_ref()?.1))
+    }
+
+    /// Nothing happens when the session is away.
+    pub(crate) fn send(&self, session: u64, outgoing: Outgoing) {
+        if let Some(outbox) = self.outbox(session) {
+            outbox.send(outgoing);
+        }
+    }
+
+    pub(crate) fn post(&self, at: Position, now: Instant) -> Post<'_> {
+        let sessions = self;
+        Post { sessions, at, now }
+    }
+
+    pub(super) fn admit(&mut self, session: u64, now: Instant) {
+        if self.get(session).is_none() {
+            self.insert(session, Session::silent_since(now));
+        }
+    }
+
+    pub(crate) fn attach(
+        &mut self,
+        session: u64,
+        stream: StreamId,
+        outbox: Outbox,
+        facts: ClientFacts,
+        now: Instant,
+    ) {
+        let known = Session {
+            facts,
+            met: true,
+            name_lifetime: outbox.name_lifetime(),
+            stream: Some((stream, outbox)),
+            ..Session::silent_since(now)
+        };
+        self.remove(session);
+        self.insert(session, known);
+        self.by_stream.insert(stream, session);
+    }
+
+    fn insert(&mut self, session: u64, known: Session) {
+        self.holders.extend(known.may_hold().then_some(session));
+        self.all.insert(session, known);
+    }
+
+    /// Returns whether it was the session's current stream. Its end is no sign of life: a
+    /// connection to a machine without power ends when a keepalive fails.
+    pub(super) fn detach(&mut self, session: u64, stream: StreamId, now: Instant) -> bool {
+        let is_current = self.stream_of(session) == Some(stream);
+        if is_current && let Some(known) = self.all.get_mut(&session) {
+            (known.stream, known.left, known.lock_waits) = (None, Some(now), 0);
+            self.by_stream.remove(&stream);
+        }
+        is_current
+    }
+
+    pub(super) fn remove(&mut self, session: u64) {
+        self.holders.remove(&session);
+        if let Some((stream, _)) = self.all.remove(&session).and_then(|it| it.stream) {
+            self.by_stream.remove(&stream);
+        }
+    }
+
+    /// Sessions that have not attached hold nothing.
+    pub(super) fn expect_nothing(&mut self) {
+        for (id, known) in &mut self.all {
+            if !std::mem::replace(&mut known.met, true) {
+                self.holders.remove(id);
+            }
+        }
+    }
+}

@@ -1,0 +1,354 @@
+//! What a dead session costs the others, under its own leader and under the next ones.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS, ClusterId};
+use meta_core::{Corruption, View};
+
+use super::*;
+use crate::claims::{KEPT_FOR, Written};
+use crate::grants::Cached;
+use crate::hub::{Hub, SessionTimings, VolumeSessions};
+use crate::interest::tests::entry;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The records of a volume with two sessions.
+#[derive(Default)]
+struct Log {
+    records: BTreeMap<Bytes, Bytes>,
+    sessions: [u64; 2],
+    time: i64,
+}
+
+fn settings(core_level: u32) -> Option<v1::VolumeSettings> {
+    Some(v1::VolumeSettings {
+        core_level,
+        ..Default::default()
+    })
+}
+
+impl Log {
+    /// The sessions begin at `core_level`, and the volume has claims afterwards.
+    fn new(core_level: u32) -> Self {
+        let mut log = Self::default();
+        log.run(Op::VolumeInit(v1::VolumeInit {
+            settings: settings(core_level),
+            ..Default::default()
+        }));
+        let begin = || Op::SessionBegin(v1::SessionBegin { cluster_id: 1 });
+        log.sessions = [log.run(begin()), log.run(begin())];
+        let settings = settings(meta_core::claims::CORE_LEVEL);
+        log.run(Op::SettingsUpdate(v1::SettingsUpdate { settings }));
+        log
+    }
+
+    fn run(&mut self, op: Op) -> u64 {
+        let command = v1::Command {
+            volume: 1,
+            op: Some(op),
+            ..Default::default()
+        };
+        self.time += 1;
+        let stamp = meta_core::Stamp {
+            time: UnixNanos(self.time),
+        };
+        let applied = meta_core::apply(&self.records, stamp, &command).unwrap();
+        assert_eq!(applied.reply.error(), FsError::None);
+        for change in applied.changes {
+            match change.new {
+                Some(new) => self.records.insert(change.key, new),
+                None => self.records.remove(&change.key),
+            };
+        }
+        applied.reply.attr.map_or(applied.reply.value, |it| it.ino)
+    }
+
+    fn make(&mut self, parent: u64, name: &'static str, kind: FileKind) -> u64 {
+        let (name, kind) = (name.into(), kind as i32);
+        self.run(Op::Create(v1::Create {
+            parent,
+            name,
+            kind,
+            ..Default::default()
+        }))
+    }
+
+    /// A leader that has heard neither session for longer than a lease.
+    fn lead(self) -> (Hub, Arc<VolumeSessions>) {
+        let timings = SessionTimings {
+            timeout: 3600 * SECOND,
+            lease: SECOND,
+        };
+        let hub = Hub::new(self, timings);
+        hub.begin(1, Instant::now() - 2 * SECOND).unwrap();
+        let volume = hub.volumes().remove(0);
+        (hub, volume)
+    }
+
+    fn elect(&self, now: Instant) -> Soft {
+        let mut soft = soft(&self.sessions, now);
+        soft.saw_settings(settings(meta_core::claims::CORE_LEVEL));
+        soft.inherit(&self.records, VolumeId(1), &SessionTimings::default(), true)
+            .unwrap();
+        soft
+    }
+
+    fn tick(&mut self, soft: &mut Soft, now: Instant) {
+        soft.review_claims(&SessionTimings::default(), now);
+        let notes = soft.claims.take_notes();
+        self.run(Op::Yielded(v1::Yield {
+            notes: notes.clone(),
+            ..Default::default()
+        }));
+        soft.notes_written(&notes, Written::Committed, now);
+    }
+}
+
+impl crate::Records for Log {
+    fn read(&self, read: &mut dyn FnMut(&dyn View)) {
+        read(&self.records);
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        Some(ClusterId(1))
+    }
+
+    fn volumes(&self) -> Vec<v1::Volume> {
+        vec![v1::Volume {
+            id: 1,
+            ..Default::default()
+        }]
+    }
+
+    fn volume(&self, _: VolumeId) -> Option<v1::Volume> {
+        self.volumes().pop()
+    }
+
+    fn tell_elsewhere(
+        &self,
+        _: VolumeId,
+        _: &mut [(u64, crate::reads::Answer)],
+    ) -> Result<(), Corruption> {
+        Ok(())
+    }
+}
+
+fn resume(soft: &mut Soft, session: u64, locks: &[v1::Lock], now: Instant) -> Frames {
+    let facts = ClientFacts {
+        takes_leases: true,
+        ..Default::default()
+    };
+    let frames = attach_as(soft, session, facts, now);
+    let _ = soft
+        .reassert(session, &[], locks)
+        .and(soft.settle(session, now));
+    frames
+}
+
+fn lock_of(ino: u64) -> v1::Lock {
+    v1::Lock {
+        ino,
+        ..write_lock(false)
+    }
+}
+
+#[tokio::test]
+async fn a_new_leader_delays_only_the_locks_that_an_absent_session_may_have() {
+    let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    let [dead, alive] = log.sessions;
+    let mut soft = log.elect(now);
+    let mut frames = resume(&mut soft, dead, &[], now);
+    for ino in [7, 8] {
+        assert!(soft.lock(ticket(dead, ino), &lock_of(ino), now).is_none());
+    }
+    log.tick(&mut soft, now);
+    assert_eq!(drain(&mut frames).await, [Err(7), Err(8)]);
+    assert!(soft.lock(ticket(dead, 9), &lock_of(7), now).is_some());
+    let unlock = v1::Lock {
+        kind: LockKind::Unlock as i32,
+        ..lock_of(8)
+    };
+    assert!(soft.lock(ticket(dead, 10), &unlock, now).is_some());
+    let now = now + KEPT_FOR;
+    log.tick(&mut soft, now);
+
+    let mut soft = log.elect(now);
+    let mut frames = resume(&mut soft, alive, &[], now);
+    for ino in [7, 8] {
+        assert!(soft.lock(ticket(alive, ino), &lock_of(ino), now).is_none());
+    }
+    log.tick(&mut soft, now);
+    assert_eq!(drain(&mut frames).await, [Err(8)]);
+    let _ = soft.end_session(dead, now);
+    log.tick(&mut soft, now);
+    assert_eq!(drain(&mut frames).await, [Err(7)]);
+}
+
+#[test]
+fn silence_adds_up_across_leaders_until_the_session_is_heard() {
+    let (mut log, mut now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    let [dead, late] = log.sessions;
+    let mut soft = log.elect(now);
+    now += 20 * SECOND;
+    log.tick(&mut soft, now);
+    resume(&mut soft, late, &[], now);
+    assert!(soft.claims.is_resetting(late));
+    log.tick(&mut soft, now);
+    assert!(!soft.claims.is_resetting(late));
+    let mut soft = log.elect(now);
+    assert!(soft.expired(now + 9 * SECOND, TIMEOUT).is_empty());
+    assert_eq!(soft.expired(now + 10 * SECOND, TIMEOUT), [dead]);
+}
+
+#[tokio::test]
+async fn a_session_from_before_the_index_may_hold_anything_until_it_is_indexed() {
+    let (mut log, now) = (Log::new(CORE_LEVEL_MOUNTS), Instant::now());
+    let mut soft = log.elect(now);
+    for session in log.sessions {
+        let mut frames = resume(&mut soft, session, &[lock_of(session)], now);
+        log.tick(&mut soft, now);
+        log.tick(&mut soft, now);
+        assert!(log.elect(now).claims.is_in_doubt(7));
+        let recall = next(&mut frames).await.recalls[0];
+        assert_eq!(recall.ino, ALL_HOLDS);
+        soft.return_lease(session, recall);
+        log.tick(&mut soft, now);
+    }
+    let claims = log.elect(now).claims;
+    assert!(claims.is_in_doubt(log.sessions[0]) && !claims.is_in_doubt(7));
+}
+
+#[test]
+fn the_end_of_a_stream_does_not_restart_the_session_timeout() {
+    let now = Instant::now();
+    let (mut soft, _frames) = one(now);
+    soft.detach(1, 101, now + 20 * SECOND);
+    assert_eq!(soft.expired(now + TIMEOUT, TIMEOUT), [1]);
+}
+
+#[test]
+fn an_evicted_session_cannot_resume_and_delays_only_the_names_that_it_cached() {
+    let now = Instant::now();
+    let mut soft = soft(&[1, 2], now);
+    assert!(soft.attach(
+        1,
+        101,
+        outbox().0.confirming(SECOND),
+        ClientFacts::default(),
+        now
+    ));
+    soft.tell(101, Position::START, &told(7, What::ENTRIES), &mut None);
+    assert_eq!(soft.begin_eviction(1, now), Some(now));
+    assert!(!soft.attach(1, 102, outbox().0, ClientFacts::default(), now));
+    let waits = [7, 8].map(|directory| {
+        let (op, touched) = (Op::Unlink(v1::Unlink::default()), entry(directory, "name"));
+        let _ = soft.applied(
+            &applied(directory, 2, op, v1::Reply::default(), vec![touched]),
+            now,
+        );
+        !soft
+            .ask_to_confirm(2, Some(&[Cached::Names(directory)]), now)
+            .is_empty()
+    });
+    assert_eq!(waits, [true, false]);
+}
+
+#[test]
+fn an_absent_session_keeps_only_orphans_that_it_can_know() {
+    let now = Instant::now();
+    let mut soft = soft(&[1, 2], now);
+    resume(&mut soft, 1, &[], now);
+    let create = Op::Create(v1::Create {
+        kind: FileKind::File as i32,
+        ..Default::default()
+    });
+    let created = v1::Reply {
+        created: true,
+        ..reply_about(1, 8)
+    };
+    let _ = soft.applied(&applied(1, 1, create, created, Vec::new()), now);
+    for ino in [7, 8] {
+        let reply = v1::Reply {
+            orphaned: true,
+            ..reply_about(ino, ino)
+        };
+        let mut item = applied(ino, 1, Op::Unlink(v1::Unlink::default()), reply, Vec::new());
+        item.command.to_mut().acknowledged_below = 2;
+        let _ = soft.applied(&item, now);
+    }
+    assert_eq!(soft.begin_reaps(9, now), [8]);
+
+    soft.open(1, 6).unwrap();
+    assert!(soft.begin_survey(1, now).is_none(), "reports may follow");
+    let survey = soft.begin_survey(1, now + 5 * SECOND).unwrap();
+    assert_eq!((survey.absent, survey.open), (vec![2], vec![6]));
+    resume(&mut soft, 2, &[], now + 5 * SECOND);
+    assert!(soft.survey.is_outdated);
+}
+
+#[tokio::test]
+async fn work_on_a_tree_waits_only_for_dead_sessions_with_a_delegation_there() {
+    let mut log = Log::new(meta_core::claims::CORE_LEVEL);
+    let [used, unrelated] = ["a", "b"].map(|name| log.make(1, name, FileKind::Directory));
+    let (session, inos) = (
+        log.sessions[0],
+        vec![log.make(used, "c", FileKind::Directory)],
+    );
+    log.run(Op::Hold(v1::Hold {
+        session,
+        inos,
+        ..Default::default()
+    }));
+    let (_hub, volume) = log.lead();
+    for (below, awaited) in [
+        (1, vec![session]),
+        (used, vec![session]),
+        (unrelated, vec![]),
+    ] {
+        let ask = v1::StoreAll {
+            below,
+            ..Default::default()
+        };
+        let stored = crate::gather::store_for_copy(&volume, &ask, Instant::now()).await;
+        assert_eq!(stored.unwrap().sessions, awaited);
+        let waits = volume.soft().recall_from(0, ALL_DIRECTORIES, |_| true);
+        let returned = volume.directories_returned(waits, below).now_or_never();
+        assert_eq!(returned.is_some(), awaited.is_empty());
+    }
+}
+
+#[test]
+fn an_inherited_survey_frees_its_closed_orphans_although_another_session_is_absent() {
+    let mut log = Log::new(meta_core::claims::CORE_LEVEL);
+    let [(closed, _), (open, _), (_, before)] = ["closed", "open", "later"].map(|name| {
+        let ino = log.make(1, name, FileKind::File);
+        log.run(Op::Unlink(v1::Unlink {
+            parent: 1,
+            name: name.into(),
+            directory: false,
+        }));
+        (ino, log.time)
+    });
+    let (dead, now) = (log.sessions[0], Instant::now());
+    let survey = Some(v1::OrphanSurvey {
+        before,
+        absent: vec![dead],
+        open: vec![open],
+    });
+    log.run(Op::Yielded(v1::Yield {
+        survey,
+        ..Default::default()
+    }));
+    let (hub, volume) = log.lead();
+    let survey = volume.soft().survey.current.clone().unwrap();
+    let reaped = || {
+        crate::drivers::survey::sweep(&hub, &volume, &survey).unwrap();
+        volume.soft().begin_reaps(9, now)
+    };
+    assert!(reaped().is_empty());
+    let _ = volume.soft().end_session(dead, now);
+    assert_eq!(reaped(), [closed]);
+}
