@@ -343,6 +343,9 @@ impl Leader {
             if soft.is_outdated(session, hello.attempt) {
                 return Err(Status::unavailable("the session has reconnected since"));
             }
+            if soft.is_evicting(session) {
+                return Err(Status::unavailable("the session is being evicted"));
+            }
             // Of an earlier release it may name what it has just unlocked.
             if hello.attempt != 0 && soft.has_lost(session, &locks) {
                 // Only a session's end tells its programs that they have lost their locks.

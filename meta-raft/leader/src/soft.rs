@@ -447,10 +447,15 @@ impl Soft {
         (known.ending, known.evicted) = (true, true);
         let heard = known.heard;
         if let Some(stream) = self.sessions.stream_of(session) {
-            self.sessions.send(session, Outgoing::SessionEnded);
+            // The client must not hear of the end while its commands can still take effect.
+            self.sessions.send(session, Outgoing::Moved(String::new()));
             self.detach(session, stream, now);
         }
         Some(heard)
+    }
+
+    pub(crate) fn is_evicting(&self, session: u64) -> bool {
+        self.sessions.get(session).is_some_and(|it| it.evicted)
     }
 
     /// Whether this state belongs to a term or a volume that has ended.
@@ -467,7 +472,7 @@ impl Soft {
     /// The SessionEnd could not be proposed: the session may be tried again.
     pub fn cancel_end(&mut self, session: u64) {
         if let Some(known) = self.sessions.get_mut(session) {
-            known.ending = false;
+            (known.ending, known.evicted) = (false, false);
         }
     }
 
