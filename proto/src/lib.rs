@@ -18,6 +18,8 @@ pub mod input;
 pub mod limits;
 pub mod packing;
 pub mod planted;
+#[doc(hidden)]
+pub mod process;
 mod retention;
 
 /// Messages and services of wire version 1, generated from the `.proto` files; their comments are the documentation.
