@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::abandoned::{Abandoned, Waiting};
-use crate::config::Config;
+use crate::config::{Config, MirrorRead};
 use crate::error::{Error, ErrorKind, Result};
 use crate::internal::Client;
 use crate::unflushed::Unflushed;
@@ -73,6 +73,8 @@ impl Context {
 /// Shared by a volume and everything that is open in it. Dropping it closes the volume.
 pub(crate) struct Driver {
     pub(crate) context: Context,
+    /// At a mirror, it shows only states whose objects are in the replica bucket.
+    pub(crate) reads_complete: bool,
     shared: Arc<Shared>,
     abandoned: Abandoned,
     /// The ID of the process that opened the volume.
@@ -100,6 +102,7 @@ impl Driver {
                 umask: config.umask,
                 unflushed: Arc::clone(&unflushed),
             },
+            reads_complete: config.mirror_read == MirrorRead::Complete,
             shared: Arc::new(Shared {
                 client,
                 unflushed,

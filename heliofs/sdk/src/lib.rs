@@ -63,6 +63,7 @@
 
 mod abandoned;
 mod config;
+mod consistency;
 mod dir;
 mod driver;
 mod error;
@@ -80,6 +81,7 @@ pub use heliofs_vfs::AtimePolicy;
 pub use meta_client::Token;
 
 pub use crate::config::{Config, Key, MirrorRead, Proxies, ReadFrom};
+pub use crate::consistency::ConsistencyToken;
 pub use crate::dir::{DirEntry, ReadDir};
 pub use crate::error::{Error, ErrorKind, Result};
 pub use crate::file::replacement::Replacement;

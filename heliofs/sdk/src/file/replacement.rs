@@ -68,12 +68,26 @@ impl Replacement {
     /// As for [`File::sync`] and [`Volume::rename`](crate::Volume::rename). The file is unchanged,
     /// except that it may have been replaced after [`ErrorKind::UnknownOutcome`].
     pub async fn commit(self) -> Result<()> {
+        self.finish(false).await
+    }
+
+    /// Like [`Replacement::commit`], but only if the file does not exist. Of several clients that
+    /// try at once, exactly one succeeds.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::AlreadyExists`], and those of [`Replacement::commit`].
+    pub async fn commit_new(self) -> Result<()> {
+        self.finish(true).await
+    }
+
+    async fn finish(self, exclusive: bool) -> Result<()> {
         if self.length.is_none() {
             return Err(self.incomplete());
         }
         let commit = |open: Arc<Open>| async move {
             open.sync().await?;
-            let published = Box::pin(publish(&open)).await;
+            let published = Box::pin(publish(&open, exclusive)).await;
             published.map_err(|errno| open.error(Effect::Changes, errno))
         };
         self.file.change("replace", commit).await
@@ -96,15 +110,15 @@ fn destination(found: &Resolved) -> FsResult<(u64, &[u8])> {
     }
 }
 
-async fn publish(open: &Open) -> FsResult<()> {
+async fn publish(open: &Open, exclusive: bool) -> FsResult<()> {
     let (fs, caller, path) = (&*open.cx.fs, open.cx.caller, bytes_of(&open.path));
     let found = retry_stale(|| resolve(fs, &path, Follow::Yes)).await?;
     let (parent, name) = destination(&found)?;
     let ino = open.file()?.inode.ino;
     fs.kernel_side().prepare_link(ino)?;
-    if found.attr.is_none() {
+    if exclusive || found.attr.is_none() {
         match fs.link(ino, parent, name, caller).await {
-            Err(Errno::EXIST) => {}
+            Err(Errno::EXIST) if !exclusive => {}
             linked => return linked.map(drop),
         }
     }
