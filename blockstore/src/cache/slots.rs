@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use heliofs_proto::process::PerProcess;
 use parking_lot::Mutex;
 
 /// Mounts that may share one cache directory.
@@ -15,10 +16,10 @@ const SLOTS_MAX: u32 = 64;
 const SLOT_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The slots that this process uses. Like their locks, this is a matter of the whole process.
-static IN_USE: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static IN_USE: PerProcess<Mutex<Vec<PathBuf>>> = PerProcess::lazy();
 
 /// The slots of the process that this one replaces.
-static INHERITED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static INHERITED: PerProcess<Mutex<Vec<PathBuf>>> = PerProcess::lazy();
 
 /// The slots that this process uses, for [`inherit`] in its successor.
 #[doc(hidden)]

@@ -9,10 +9,11 @@ pub(super) mod scripted;
 mod source;
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use aws_config::profile::ProfileSet;
 use aws_runtime::env_config::file::EnvConfigFiles;
+use heliofs_proto::process::PerProcess;
 use heliofs_proto::v1::StorageConfig;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AwsCredential, AwsCredentialProvider};
@@ -39,8 +40,7 @@ const CREDENTIAL_SETTINGS: [&str; 6] = [
 type Identity = (Vec<Source>, String);
 
 /// A process opens its buckets many times, and all of them share one set of credentials.
-static PROVIDERS: LazyLock<Mutex<HashMap<Identity, Arc<Refreshing<Chain>>>>> =
-    LazyLock::new(Mutex::default);
+static PROVIDERS: PerProcess<Mutex<HashMap<Identity, Arc<Refreshing<Chain>>>>> = PerProcess::lazy();
 
 /// Chooses the source of the credentials, and makes `client` renew them. It sends no request.
 ///

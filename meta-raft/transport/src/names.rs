@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use heliofs_proto::process::PerProcess;
 use hyper_util::client::legacy::connect::dns::Name;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -24,7 +25,7 @@ const FRESH_WITHIN: Duration = Duration::from_millis(20);
 const STALE_MAX: Duration = Duration::from_secs(3600);
 
 /// Only the names of cluster members are cached, so this stays small.
-static CACHE: Mutex<BTreeMap<String, watch::Sender<Entry>>> = Mutex::new(BTreeMap::new());
+static CACHE: PerProcess<Mutex<BTreeMap<String, watch::Sender<Entry>>>> = PerProcess::lazy();
 
 #[derive(Default)]
 struct Entry {

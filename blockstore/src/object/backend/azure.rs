@@ -2,7 +2,7 @@
 
 mod container;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use heliofs_proto::v1::StorageConfig;
 use object_store::azure::{
@@ -30,8 +30,7 @@ const DOMAINS: [&str; 4] = [
 /// The firmware of every Azure virtual machine reports this asset tag.
 const ASSET_TAG: &str = "7783-7084-3265-9085-8269-3286-77";
 
-static IDENTITIES: Identities<Vec<(Key, String)>, AzureCredential> =
-    LazyLock::new(Default::default);
+static IDENTITIES: Identities<Vec<(Key, String)>, AzureCredential> = Identities::lazy();
 
 /// Where a container is.
 #[derive(Clone, PartialEq, Eq, Debug)]

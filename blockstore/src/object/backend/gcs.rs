@@ -1,6 +1,6 @@
 //! Google Cloud Storage: which bucket an address means, its credentials and its client.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use heliofs_proto::v1::StorageConfig;
@@ -22,7 +22,7 @@ use crate::{StoreError, StoreOptions};
 
 const ENDPOINT: &str = "https://storage.googleapis.com";
 
-static IDENTITIES: Identities<Source, GcpCredential> = LazyLock::new(Default::default);
+static IDENTITIES: Identities<Source, GcpCredential> = Identities::lazy();
 
 /// Where a bucket is.
 #[derive(Clone, PartialEq, Eq, Debug)]

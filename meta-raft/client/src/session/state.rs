@@ -188,7 +188,10 @@ impl State {
     pub(super) fn new(now: BootInstant) -> Self {
         Self {
             welcome: Arc::default(),
-            mount: MountId(rand::random()),
+            // A fork copies the thread's generator, so two children would draw the same ID from it.
+            mount: MountId(rand::Rng::random(&mut rand::TryRngCore::unwrap_err(
+                rand::rngs::OsRng,
+            ))),
             seen: Position::START,
             phase: Phase::Broken,
             last_line: 0,

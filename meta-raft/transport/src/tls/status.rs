@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
+use heliofs_proto::process::PerProcess;
 use parking_lot::Mutex;
 
 use super::Tls;
@@ -10,7 +11,7 @@ use crate::certificate::Certificate;
 
 /// A process loads certificates in several places: for its listener and for each cluster that it
 /// calls. They register here so that monitoring cannot miss one.
-static LOADED: Mutex<Vec<Weak<Tls>>> = Mutex::new(Vec::new());
+static LOADED: PerProcess<Mutex<Vec<Weak<Tls>>>> = PerProcess::lazy();
 
 pub(super) fn register(tls: &Arc<Tls>) {
     let mut loaded = LOADED.lock();

@@ -4,10 +4,11 @@
 //! rejected. So each fetch builds a new provider, and reads the expiry from the token's response.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use heliofs_proto::process::PerProcess;
 use object_store::client::{
     CredentialProvider, HttpClient, HttpError, HttpRequest, HttpResponse, HttpService,
 };
@@ -30,7 +31,7 @@ const BUSY: [u16; 7] = [408, 410, 429, 500, 502, 503, 504];
 /// The buckets of a process share the token of each identity, so that one which is opened during an
 /// outage of the identity service works too.
 pub(in crate::object) type Identities<K, T> =
-    LazyLock<Mutex<HashMap<K, Arc<Refreshing<Tokens<T>>>>>>;
+    PerProcess<Mutex<HashMap<K, Arc<Refreshing<Tokens<T>>>>>>;
 
 type Built<T> = Result<Arc<dyn CredentialProvider<Credential = T>>, String>;
 

@@ -1,0 +1,97 @@
+//! Open files. Python keeps their positions, and closes them by dropping them.
+
+use heliofs_sdk::{File, Replacement};
+use pyo3::buffer::PyBuffer;
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PySlice};
+
+use crate::fork::Owned;
+use crate::runtime::call;
+
+/// The most that is held outside both the caller's memory and the client's buffers.
+pub(crate) const PIECE_BYTES: usize = 4 << 20;
+
+/// A file that is open for reading.
+#[pyclass(frozen, module = "heliofs._native")]
+pub(crate) struct Source {
+    pub(crate) file: Owned<File>,
+    #[pyo3(get)]
+    pub(crate) size: u64,
+}
+
+#[pymethods]
+impl Source {
+    fn read<'py>(
+        &self,
+        py: Python<'py>,
+        offset: u64,
+        length: usize,
+    ) -> PyResult<Bound<'py, PyBytes>> {
+        read_bytes(py, self.file.get()?, offset, length)
+    }
+
+    /// Reads one piece. Other threads can reach `view`, so it is written only under the GIL.
+    fn read_into(&self, py: Python<'_>, offset: u64, view: &Bound<'_, PyAny>) -> PyResult<usize> {
+        let length = view.len()?.min(PIECE_BYTES);
+        let piece = call(py, self.file.get()?.read_at(offset, length))?;
+        if !piece.is_empty() {
+            let filled = view.get_item(PySlice::new(py, 0, piece.len() as isize, 1))?;
+            PyBuffer::<u8>::get(&filled)?.copy_from_slice(py, &piece)?;
+        }
+        Ok(piece.len())
+    }
+}
+
+/// Reads straight into a `bytes` object, so that a large file needs its memory only once.
+pub(crate) fn read_bytes<'py>(
+    py: Python<'py>,
+    file: &File,
+    offset: u64,
+    length: usize,
+) -> PyResult<Bound<'py, PyBytes>> {
+    let mut filled = 0;
+    let bytes = PyBytes::new_with(py, length, |buffer| {
+        filled = call(py, file.read_into(offset, buffer))?;
+        Ok(())
+    })?;
+    if filled < length {
+        return Ok(PyBytes::new(py, &bytes.as_bytes()[..filled]));
+    }
+    Ok(bytes)
+}
+
+pub(crate) enum Destination {
+    Replace(Replacement),
+    Append(File),
+}
+
+/// A file that is open for writing. A write that fails or is interrupted makes it unusable.
+#[pyclass(module = "heliofs._native")]
+pub(crate) struct Sink {
+    pub(crate) destination: Owned<Destination>,
+    /// The length when it was opened.
+    #[pyo3(get)]
+    pub(crate) size: u64,
+}
+
+#[pymethods]
+impl Sink {
+    fn write(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<()> {
+        let mut destination = self.destination.take()?;
+        let data = data.to_vec(py)?;
+        match &mut destination {
+            Destination::Replace(file) => call(py, file.write(data))?,
+            Destination::Append(file) => call(py, file.append(data))?,
+        }
+        self.destination = Owned::new(destination);
+        Ok(())
+    }
+
+    fn commit(&mut self, py: Python<'_>, exclusive: bool) -> PyResult<()> {
+        match self.destination.take()? {
+            Destination::Replace(file) if exclusive => call(py, file.commit_new()),
+            Destination::Replace(file) => call(py, file.commit()),
+            Destination::Append(file) => call(py, file.close()),
+        }
+    }
+}

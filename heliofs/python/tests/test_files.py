@@ -1,0 +1,139 @@
+"""Reading, and publishing files atomically."""
+
+import errno
+import os
+import signal
+import threading
+
+import fsspec
+import pytest
+
+DATA = os.urandom((9 << 20) + 17)
+
+
+def test_a_file_appears_at_close_and_open_readers_keep_their_version(fs, other, root):
+    path = f"{root}/a"
+    fs.pipe(path, b"old")
+    with other.open(path) as reader:
+        with fs.open(path, "wb") as file:
+            file.write(DATA[:5])
+            file.write(DATA[5:])
+            file.flush()
+            assert file.tell() == len(DATA)
+            assert other.cat(path) == b"old"
+            assert other.ls(root) == [path]
+        assert other.cat(path) == DATA
+        assert reader.read() == b"old"
+
+
+def test_another_client_opens_each_new_version(fs, other, root):
+    for length in range(100):
+        fs.pipe(f"{root}/a", DATA[:length])
+        assert other.cat(f"{root}/a") == DATA[:length]
+
+
+@pytest.mark.parametrize("by_url", [False, True])
+@pytest.mark.parametrize("compression", [None, "gzip"])
+@pytest.mark.parametrize(("mode", "old", "new"), [("wb", b"old", b"new"), ("w", "old", "new")])
+def test_an_exception_discards_the_file(fs, root, by_url, compression, mode, old, new):
+    opener, url = fsspec.open if by_url else fs.open, f"helio://{root}/a"
+    with opener(url, mode, compression=compression) as file:
+        file.write(old)
+    with pytest.raises(ZeroDivisionError), opener(url, mode, compression=compression) as file:
+        file.write(new)
+        raise ZeroDivisionError
+    with opener(url, compression=compression) as file:
+        assert file.read() == b"old"
+
+
+def test_a_handler_can_save_a_file_and_close_never_discards_silently(fs, root):
+    closed, committed = fs.open(f"{root}/closed", "wb"), fs.open(f"{root}/committed", "wb")
+    try:
+        raise ZeroDivisionError
+    except ZeroDivisionError:
+        fs.write_text(f"{root}/saved", "state")
+        committed.commit()
+        with pytest.raises(ZeroDivisionError, match="discarded"):
+            closed.close()
+    assert fs.ls(root) == [f"{root}/committed", f"{root}/saved"]
+
+
+@pytest.mark.parametrize(("mode", "data"), [("wb", b"half"), ("w", "half")])
+def test_the_garbage_collector_publishes_nothing(fs, root, mode, data):
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        fs.open(f"{root}/a", mode).write(data)
+    assert fs.ls(root) == []
+
+
+def test_only_one_of_two_exclusive_writers_succeeds(fs, other, root):
+    first, second = fs.open(f"{root}/a", "xb"), other.open(f"{root}/a", "xb")
+    first.write(b"first")
+    first.close()
+    with pytest.raises(FileExistsError):
+        second.close()
+    assert other.cat(f"{root}/a") == b"first"
+
+
+def test_a_transaction_publishes_at_its_end(fs, root):
+    with fs.transaction:
+        fs.pipe(f"{root}/a", b"a")
+        assert fs.ls(root) == []
+    with pytest.raises(ZeroDivisionError), fs.transaction:
+        fs.pipe(f"{root}/b", b"b")
+        raise ZeroDivisionError
+    assert fs.cat(root, recursive=True) == {f"{root}/a": b"a"}
+
+
+def test_appends_go_to_the_end(fs, other, root):
+    for client in (fs, other, fs):
+        with client.open(f"{root}/new/log", "a") as file:
+            file.write("line\n")
+    with other.open(f"{root}/new/log") as file:
+        assert list(file) == [b"line\n"] * 3
+
+
+def test_ranges_and_seeks_behave_like_slices(fs, other, root):
+    path = f"{root}/a"
+    fs.pipe(path, DATA)
+    starts, ends = [None, 3, -7, 9, 1 << 40, -(1 << 40)], [5, -3, None, 2, None, 4]
+    assert other.cat_ranges([path] * 6, starts, ends) == [DATA[a:b] for a, b in zip(starts, ends)]
+    with other.open(path) as file:
+        buffer = bytearray(len(DATA) + 1)
+        assert file.readinto(buffer) == file.size == len(DATA)
+        assert buffer[:-1] == DATA
+        file.seek(-4, os.SEEK_END)
+        assert file.read(9) == DATA[-4:]
+        file.seek(1 << 40)
+        assert file.read() == b""
+
+
+def test_a_full_volume_keeps_the_previous_file(fs, cluster):
+    path = cluster.format("tiny", "--capacity", "1M") + "/a"
+    fs.pipe(path, b"old")
+    with pytest.raises(OSError) as caught:
+        fs.pipe(path, DATA)
+    assert caught.value.errno == errno.ENOSPC
+    assert fs.cat(path) == b"old"
+    fs.disconnect()
+
+
+def test_ctrl_c_ends_a_blocked_close_which_cannot_overwrite_the_retry(fs, other, cluster, root):
+    file = fs.open(f"{root}/a", "wb")
+    file.write(DATA)
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        for node in cluster.nodes.values():
+            node.send_signal(signal.SIGSTOP)
+            os.waitpid(node.pid, os.WUNTRACED)
+        with pytest.raises(KeyboardInterrupt) as caught:
+            # The timer can only fire if the call releases the GIL.
+            threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
+            file.close()
+        assert caught.value.__context__ is None
+    finally:
+        signal.signal(signal.SIGINT, previous)
+        for node in cluster.nodes.values():
+            node.send_signal(signal.SIGCONT)
+    fs.pipe(f"{root}/a", b"retry")
+    fs.disconnect()
+    assert other.cat(root, recursive=True) == {f"{root}/a": b"retry"}
