@@ -10,7 +10,7 @@ COMMON := demo build install package test test-chaos lint docs semver model benc
 FORMAT_HELP := sed -E 's/^([a-z-]+):.*\#\# (.*)/  make \1\t\2/' | expand -t 24
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: wheel test-python bench-python help help-all build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## List the common targets
 	@for target in $(COMMON); do grep -h "^$$target:.*## " $(MAKEFILE_LIST); done | $(FORMAT_HELP)
@@ -54,6 +54,13 @@ package: ## Build a Debian package and a tarball in dist/ (HELIOFS=PROGRAM skips
 	@scripts/setup package
 	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
 	@packaging/package $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
+
+wheel: ## Build the Python package in dist/
+	@scripts/setup wheel
+	$(TOOLS)/maturin/bin/maturin build --release --manifest-path heliofs/python/Cargo.toml --out $(or $(DIST),dist)
+
+test-python: ## Install the Python package into an empty environment and test it; WHEEL=FILE: one that is built
+	@scripts/test-python
 
 suites: ## pjdfstest, fsx, stress-ng and dbench on a real mount; REDUCED=1: in three minutes; WRITEBACK=1, ENCODED=1, DIR_SYNC=1: with --writeback, with codecs, with --dir-sync
 	@scripts/suites $(if $(REDUCED),--reduced) $(if $(WRITEBACK),--writeback) $(if $(ENCODED),--encoded) $(if $(DIR_SYNC),--dir-sync) $(SUITES)
@@ -137,6 +144,9 @@ bench-alone: ## Making, appending to and removing 10,000 files where another mou
 
 bench-objects: ## Small PUTs, a large GET and a long listing, beside juicefs gateway
 	@benches/objects
+
+bench-python: ## The Python package beside s3fs through the gateway; WHEEL=FILE: one that is built
+	@benches/python
 
 bench-pack: ## Requests to the bucket for 20,000 small files, heliofs beside JuiceFS
 	@benches/pack
