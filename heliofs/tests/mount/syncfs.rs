@@ -26,16 +26,13 @@ impl Drop for LoopDevice {
 }
 
 #[test]
-#[ignore = "needs root and FUSE"]
+#[ignore = "needs Linux 6.18, root and FUSE"]
 fn files_that_were_closed_before_syncfs_survive_a_crash() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     let version = release
         .split(['.', '-'])
         .map_while(|it| it.parse::<u32>().ok());
-    if version.lt([6, 18]) {
-        eprintln!("skipped: this kernel never sends FUSE_SYNCFS");
-        return;
-    }
+    assert!(version.ge([6, 18]), "this kernel never sends FUSE_SYNCFS");
     let scratch = scratch();
     fs::write(scratch.path().join("shim.c"), AS_FUSEBLK).unwrap();
     let prepare =

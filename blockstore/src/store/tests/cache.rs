@@ -155,13 +155,18 @@ async fn a_damaged_file_is_removed_and_fetched_again() {
     assert_eq!(read().await.unwrap(), data);
 }
 
-/// A store that has cached `data` in one file and has read all of it from there. `None` if the
-/// file system has no reads that never wait, such as a tmpfs.
+/// The store turns non-blocking reads off when the kernel rejects one.
+pub(super) fn assert_reads_without_blocking(store: &SegmentStore) {
+    let disk = store.shared.disk_for_direct_reads(SegmentId(1));
+    assert!(disk.is_some(), "a read with RWF_NOWAIT was rejected");
+}
+
+/// A store that has cached `data` in one file and has read all of it from there.
 async fn verified_once(
     rig: &Rig,
     directory: &FsPath,
     data: &Bytes,
-) -> Option<(Arc<SegmentStore>, FrameNumber)> {
+) -> (Arc<SegmentStore>, FrameNumber) {
     let (built, numbers) = segment(1, std::slice::from_ref(data));
     rig.store(bare()).put(built).await.unwrap();
     let store = rig.store(options(directory, 1 << 30));
@@ -170,8 +175,8 @@ async fn verified_once(
         assert!(read.unwrap() == data);
         store.flush_cache().await;
     }
-    store.shared.disk_for_direct_reads(SegmentId(1))?;
-    Some((store, numbers[0]))
+    assert_reads_without_blocking(&store);
+    (store, numbers[0])
 }
 
 /// Beside the build output, because the temporary directory is often a tmpfs.
@@ -180,12 +185,11 @@ pub(super) fn directory_on_disk() -> tempfile::TempDir {
 }
 
 #[tokio::test]
+#[ignore = "needs a file system with RWF_NOWAIT"]
 async fn small_reads_verify_their_own_part_of_a_page_that_was_verified_before() {
     let (directory, rig) = (directory_on_disk(), Rig::new(1, Rates::default()));
     let data = noise(20 * PAGE_BYTES + 5000, 1);
-    let Some((store, frame)) = verified_once(&rig, directory.path(), &data).await else {
-        return eprintln!("skipped: the file system has no non-blocking reads");
-    };
+    let (store, frame) = verified_once(&rig, directory.path(), &data).await;
     let gets = rig.failing.gets().0;
     let check = async |page: usize, start: usize, length: usize| {
         let at = page * PAGE_BYTES + start;
@@ -216,12 +220,11 @@ async fn small_reads_verify_their_own_part_of_a_page_that_was_verified_before() 
 }
 
 #[tokio::test]
+#[ignore = "needs a file system with RWF_NOWAIT"]
 async fn an_open_file_that_is_truncated_is_fetched_again_and_ends_the_guessing() {
     let (directory, rig) = (directory_on_disk(), Rig::new(1, Rates::default()));
     let data = noise(20 * PAGE_BYTES, 1);
-    let Some((store, frame)) = verified_once(&rig, directory.path(), &data).await else {
-        return eprintln!("skipped: the file system has no non-blocking reads");
-    };
+    let (store, frame) = verified_once(&rig, directory.path(), &data).await;
     let disk = store.shared.disk.as_ref().unwrap();
     let is_cached = |pages| disk.is_cached(SegmentId(1), frame, pages);
     assert!(is_cached(0..20));
@@ -238,13 +241,12 @@ async fn an_open_file_that_is_truncated_is_fetched_again_and_ends_the_guessing()
 }
 
 #[tokio::test]
+#[ignore = "needs a file system with RWF_NOWAIT"]
 async fn a_file_is_closed_when_it_is_evicted_or_removed_by_hand() {
     for is_by_hand in [false, true] {
         let (directory, rig) = (directory_on_disk(), Rig::new(1, Rates::default()));
         let data = noise(20 * PAGE_BYTES, 1);
-        let Some((store, _)) = verified_once(&rig, directory.path(), &data).await else {
-            return eprintln!("skipped: the file system has no non-blocking reads");
-        };
+        let (store, _) = verified_once(&rig, directory.path(), &data).await;
         let file = files(directory.path()).remove(0);
         let is_open = || {
             let name = file.file_name().unwrap().to_str().unwrap();

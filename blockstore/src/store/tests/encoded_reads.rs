@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 
-use super::cache::{directory_on_disk, files, options};
+use super::cache::{assert_reads_without_blocking, directory_on_disk, files, options};
 use super::codec::{encoders, key, over, prose};
 use super::*;
 use crate::segment::codec::FrameEncoder;
@@ -97,6 +97,7 @@ async fn a_cached_head_and_predicted_pages_are_read_after_a_restart_without_the_
 }
 
 #[tokio::test]
+#[ignore = "needs a file system with RWF_NOWAIT"]
 async fn cached_frames_are_read_without_a_task_and_damage_is_fetched_again() {
     // Noise is stored as it is on a volume that only compresses.
     let contents = [prose(9 * PAGE_BYTES + 7, 1), noise(9 * PAGE_BYTES + 7, 2)];
@@ -113,9 +114,7 @@ async fn cached_frames_are_read_without_a_task_and_damage_is_fetched_again() {
         for page in 0..9 {
             let (at, length) = (page * PAGE_BYTES + 7, PAGE_BYTES);
             let found = read(at, length).now_or_never();
-            if store.shared.disk_for_direct_reads(SegmentId(1)).is_none() {
-                return eprintln!("skipped: the file system has no non-blocking reads");
-            }
+            assert_reads_without_blocking(&store);
             let found = found.unwrap_or_else(|| panic!("page {page} of {encoder:?} waits"));
             assert!(found.unwrap() == data[at..at + length]);
         }
@@ -157,6 +156,7 @@ async fn hot_data_of_an_encoded_frame_is_decoded_twice_at_most() {
 }
 
 #[tokio::test]
+#[ignore = "needs a file system with RWF_NOWAIT"]
 async fn encrypted_blocks_are_read_across_cache_files_and_verified_by_their_tags() {
     let (rig, encoder) = (Rig::new(1, Rates::default()), encrypting(Compression::None));
     let (directory, data) = (directory_on_disk(), noise(40 * PAGE_BYTES + 7, 1));
@@ -184,9 +184,7 @@ async fn encrypted_blocks_are_read_across_cache_files_and_verified_by_their_tags
     let found = store
         .read(range(1, frames[0], at, data.len() - at))
         .now_or_never();
-    if store.shared.disk_for_direct_reads(SegmentId(1)).is_none() {
-        return eprintln!("skipped: the file system has no non-blocking reads");
-    }
+    assert_reads_without_blocking(&store);
     assert!(found.expect("the read needs no task").unwrap() == data[at..]);
 }
 
