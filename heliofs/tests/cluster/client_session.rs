@@ -449,6 +449,19 @@ async fn a_session_outlives_its_leader() {
     nodes.stop().await;
 }
 
+/// Sends `request`, and checks that it still waits when the leader has responded to a later one.
+async fn assert_queued(
+    session: &Session,
+    lock: v1::Lock,
+    request: impl Future<Output = Result<(), ClientError>>,
+) {
+    tokio::select! {
+        biased;
+        ended = request => panic!("the request did not wait: {ended:?}"),
+        conflict = session.test_lock(lock) => assert!(conflict.unwrap().is_some()),
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blocking_lock_is_granted_cancelled_and_released_with_its_session() {
     let nodes = Nodes::start().await;
@@ -463,28 +476,20 @@ async fn a_blocking_lock_is_granted_cancelled_and_released_with_its_session() {
         ..Default::default()
     };
     first.lock(lock(1)).await.unwrap();
-    let cancelled = tokio::time::timeout(Duration::from_millis(200), second.lock(lock(2)));
-    assert!(cancelled.await.is_err(), "it is held");
-    let waiting = {
-        let second = second.clone();
-        tokio::spawn(async move { second.lock(lock(3)).await })
-    };
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(!waiting.is_finished());
+    // This request is dropped, which cancels it.
+    assert_queued(&second, lock(2), second.lock(lock(2))).await;
+    let mut waiting = Box::pin(second.lock(lock(3)));
+    assert_queued(&second, lock(3), &mut waiting).await;
     first.release_locks(Ino::ROOT, 1, false).await.unwrap();
     // Granted to the one that waits, not to the one that gave up.
-    waiting.await.unwrap().unwrap();
+    waiting.await.unwrap();
     let conflict = first.test_lock(lock(1)).await.unwrap();
     assert_eq!(conflict.unwrap().start, 0);
     // A session that ends lets go.
-    let waiting = {
-        let first = first.clone();
-        tokio::spawn(async move { first.lock(lock(1)).await })
-    };
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(!waiting.is_finished());
+    let mut waiting = Box::pin(first.lock(lock(1)));
+    assert_queued(&first, lock(1), &mut waiting).await;
     second.detach().await;
-    waiting.await.unwrap().unwrap();
+    waiting.await.unwrap();
     let cluster = nodes.cluster();
     let status = cluster.status_all().await;
     assert_eq!(status.len(), 3);

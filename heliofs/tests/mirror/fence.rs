@@ -134,6 +134,7 @@ fn of_two_regions_that_are_cut_apart_only_one_acknowledges() {
             over.then_some(())
         },
     );
+    // The fault: the partition outlasts another lease while both regions have a writer.
     std::thread::sleep(Duration::from_secs(3));
     to_fence.heal();
     // Whether it has heard by now or not: it may neither do without its fence store nor take another one.
@@ -162,7 +163,8 @@ fn of_two_regions_that_are_cut_apart_only_one_acknowledges() {
         "{told}"
     );
     assert!(refused(&here.path), "a superseded source took a change");
-    std::thread::sleep(Duration::from_secs(1));
+    before.wait_for_more(10);
+    after.wait_for_more(10);
     let (before, after) = (before.stop(), after.stop());
     assert!(after.others.is_empty(), "{:?}", after.others);
     assert!(!before.refused.is_empty() && !after.acknowledged.is_empty());
@@ -507,11 +509,8 @@ fn without_a_fence_store_each_divergent_change_is_exported_and_none_is_merged() 
         Clocked::start(&here.path, "old"),
         Clocked::start(&there.path, "new"),
     );
-    std::thread::sleep(Duration::from_secs(2));
-    // A writer begins its seventh file when it is done with six.
-    wait_for("writes in both regions", Duration::from_secs(60), || {
-        (here.join("old-6").exists() && there.join("new-6").exists()).then_some(())
-    });
+    one.wait_for_more(20);
+    two.wait_for_more(20);
     let (one, two) = (one.stop(), two.stop());
     assert!(one.acknowledged.len() > 5 && two.acknowledged.len() > 5);
     link.heal();

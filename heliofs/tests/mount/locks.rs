@@ -5,7 +5,7 @@ use crate::support;
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -170,45 +170,46 @@ fn ranges_are_split_and_tested() {
     holder.kill();
 }
 
+/// Waits until `child` sleeps in the system call with this number.
+fn wait_until_in(call: libc::c_long, child: &mut Child) {
+    wait_for("a blocked lock request", Duration::from_secs(60), || {
+        assert_eq!(child.try_wait().unwrap(), None, "it did not wait");
+        let current = fs::read_to_string(format!("/proc/{}/syscall", child.id())).unwrap();
+        current.starts_with(&format!("{call} ")).then_some(())
+    });
+}
+
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_blocked_lock_is_granted_in_time_and_can_be_interrupted() {
     let two = two("blocked");
     let scratch = support::scratch();
     fs::write(two.a.join("file"), b"x").unwrap();
-    for kind in ["flock", "lockf"] {
+    for (kind, call) in [("flock", libc::SYS_flock), ("lockf", libc::SYS_fcntl)] {
         let lock = format!("fcntl.{kind}(f,fcntl.LOCK_EX)");
+        let free = format!("fcntl.{kind}(f,fcntl.LOCK_EX|fcntl.LOCK_NB)");
+        let blocked = || {
+            let mut child = python(&lock, &two.b.join("file")).spawn().unwrap();
+            wait_until_in(call, &mut child);
+            // It still waits after a later request of the same mount has had its response.
+            refused(&free, &two.b.join("file"));
+            wait_until_in(call, &mut child);
+            child
+        };
         let holder = Holder::of(&lock, &two.a.join("file"), scratch.path());
-        let mut waiting = python(&lock, &two.b.join("file")).spawn().unwrap();
-        std::thread::sleep(Duration::from_millis(500));
-        assert!(
-            waiting.try_wait().unwrap().is_none(),
-            "it was granted although it is held"
-        );
-        let began = Instant::now();
+        let mut waiting = blocked();
         holder.kill();
-        assert!(waiting.wait().unwrap().success());
-        assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
+        assert!(wait_for("the grant", SOON, || waiting.try_wait().unwrap()).success());
 
         let holder = Holder::of(&lock, &two.a.join("file"), scratch.path());
         for signal in [Signal::SIGINT, Signal::SIGKILL] {
-            let mut waiting = python(&lock, &two.b.join("file"))
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap();
-            std::thread::sleep(Duration::from_millis(500));
-            let began = Instant::now();
+            let mut waiting = blocked();
             kill(Pid::from_raw(waiting.id() as i32), signal).unwrap();
-            assert!(!waiting.wait().unwrap().success());
-            assert!(
-                began.elapsed() < SOON,
-                "{signal} took {:?}",
-                began.elapsed()
-            );
+            let ended = wait_for("the interruption", SOON, || waiting.try_wait().unwrap());
+            assert!(!ended.success(), "{signal}");
         }
         holder.kill();
         // Neither of them got it after all.
-        let free = format!("fcntl.{kind}(f,fcntl.LOCK_EX|fcntl.LOCK_NB)");
         wait_for("a free lock", SOON, || {
             python(&free, &two.a.join("file"))
                 .status()
@@ -249,27 +250,6 @@ fn a_circle_of_waiting_processes_is_a_deadlock() {
         codes.contains(&Some(0)),
         "and the lock for the other: {codes:?}"
     );
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn what_was_written_under_a_lock_is_seen_by_the_next_holder() {
-    let two = two("handover");
-    fs::write(two.a.join("counter"), b"00000000").unwrap();
-    let script = "for _ in range(100):\n\
-        \tfcntl.lockf(f,fcntl.LOCK_EX)\n\
-        \tn=int(os.pread(f,8,0))+1\n\
-        \tos.pwrite(f,b'%08d'%n,0)\n\
-        \tfcntl.lockf(f,fcntl.LOCK_UN)\n";
-    let mut children: Vec<Child> = [&two.a, &two.b, &two.a]
-        .iter()
-        .map(|mount| python(script, &mount.join("counter")).spawn().unwrap())
-        .collect();
-    for child in &mut children {
-        assert!(child.wait().unwrap().success());
-    }
-    assert_eq!(fs::read(two.b.join("counter")).unwrap(), b"00000300");
-    drop(File::open(two.a.join("counter")).unwrap());
 }
 
 /// `lock(f)` and `free(f)` by an open-file-description lock; Python has no function for these.

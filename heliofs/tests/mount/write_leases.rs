@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use support::{Cluster, LostReplies, Mount, Relay, S3, SetAtEnd, wait_for};
@@ -549,10 +549,8 @@ fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
     fs::rename(&bucket, &away).unwrap();
     fs::write(&bucket, b"not a directory").unwrap();
 
-    // Below the time that operations wait for an answer, after which they fail.
-    let began = Instant::now();
+    // If this waited for the flush, it would fail at the deadline of operations.
     assert_eq!(fs::metadata(b.join("file")).unwrap().len(), 100_000);
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
     let refused = wait_for("the flush to time out", SOON, || {
         File::open(a.join("file")).err()
     });

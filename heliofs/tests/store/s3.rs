@@ -1,9 +1,11 @@
 //! The store over an S3 server that we did not write: conditions of puts, refused keys, ranges beyond the end, a server that dies.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use blockstore::object::create_bucket;
-use blockstore::{Bucket, FrameRange, Kind, SegmentBuilder, SegmentStore, StoreOptions};
+use blockstore::{
+    Bucket, FrameRange, Kind, SegmentBuilder, SegmentStore, StoreError, StoreOptions,
+};
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::v1::StorageConfig;
@@ -28,6 +30,13 @@ fn options(deadline: Duration) -> StoreOptions {
         cache_uploads: false,
         ..Default::default()
     }
+}
+
+/// The pauses between attempts leave room for seven within the short deadline, and for twelve or
+/// more within the default one. A slow machine only makes fewer.
+fn assert_kept_the_short_deadline(error: &StoreError) {
+    let is_kept = matches!(error, StoreError::Unavailable { attempts, .. } if *attempts <= 8);
+    assert!(is_kept, "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,34 +136,18 @@ async fn everything_works_over_a_real_s3_server() {
         // Good keys may have no right to look at the bucket either.
         create_bucket(&wrong, &options).await.unwrap();
         let bucket = Bucket::open(&wrong, "vol", &options).unwrap();
-        let begin = Instant::now();
         let error = bucket.check_marker("u").await.unwrap_err();
         assert_eq!(error.kind(), Kind::Denied, "{error}");
         assert!(error.to_string().contains("secret key"), "{error}");
-        assert!(
-            begin.elapsed() < Duration::from_secs(5),
-            "a refusal is no reason to wait"
-        );
+        assert_eq!(bucket.metrics().retries.get(), 0, "a rejection is final");
     }
 
     // The server is killed under a put: an error within the bound, never a hang.
     drop(s3);
     let short = self::options(Duration::from_secs(3));
     let store = SegmentStore::open(&config, "vol", volume, short.clone()).unwrap();
-    let begin = Instant::now();
     let error = store.put(build(&frames[2]).0).await.unwrap_err();
-    assert_eq!(error.kind(), Kind::Unavailable, "{error}");
-    assert!(
-        begin.elapsed() < Duration::from_secs(7),
-        "{:?}",
-        begin.elapsed()
-    );
-    let begin = Instant::now();
+    assert_kept_the_short_deadline(&error);
     let error = create_bucket(&config, &short).await.unwrap_err();
-    assert_eq!(error.kind(), Kind::Unavailable, "{error}");
-    assert!(
-        begin.elapsed() < Duration::from_secs(7),
-        "{:?}",
-        begin.elapsed()
-    );
+    assert_kept_the_short_deadline(&error);
 }

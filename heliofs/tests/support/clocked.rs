@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ const EROFS: i32 = 30;
 /// A writer that notes when each file was acknowledged.
 pub struct Clocked {
     stop: Arc<AtomicBool>,
+    attempts: Arc<AtomicU64>,
     thread: JoinHandle<Noted>,
 }
 
@@ -28,6 +29,8 @@ impl Clocked {
     pub fn start(root: &Path, name: &'static str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
+        let attempts = Arc::new(AtomicU64::new(0));
+        let ended = Arc::clone(&attempts);
         let root = root.to_owned();
         let thread = std::thread::spawn(move || {
             let mut noted = Noted::default();
@@ -53,10 +56,23 @@ impl Clocked {
                     }
                     Err(error) => noted.others.push(format!("{file}: {error}")),
                 }
+                ended.fetch_add(1, Ordering::Relaxed);
             }
             noted
         });
-        Self { stop, thread }
+        Self {
+            stop,
+            attempts,
+            thread,
+        }
+    }
+
+    /// Waits until `more` further writes have ended, with any result.
+    pub fn wait_for_more(&self, more: u64) {
+        let goal = self.attempts.load(Ordering::Relaxed) + more;
+        super::wait_for("further writes", Duration::from_secs(60), || {
+            (self.attempts.load(Ordering::Relaxed) >= goal).then_some(())
+        });
     }
 
     pub fn stop(self) -> Noted {

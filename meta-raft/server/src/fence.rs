@@ -242,13 +242,13 @@ mod tests {
         assert_eq!(fences.shut(VolumeId(2)), None);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn nothing_is_admitted_or_answered_outside_the_lease() {
         let fences = fences();
-        fences.set(VOLUME, held(50));
+        fences.set(VOLUME, held(60_000));
         assert_eq!(fences.admit(VOLUME).await, Ok(true));
         assert!(fences.may_answer(VOLUME).await);
-        tokio::time::sleep(Duration::from_millis(60)).await;
+        BootInstant::sleep(Duration::from_secs(60));
         assert_eq!(fences.admit(VOLUME).await, Err(Shut(LATE.to_owned())));
         let waiting = wait_to_answer(&fences);
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -257,7 +257,7 @@ mod tests {
         assert!(waiting.await.unwrap());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_lost_marker_answers_nobody_and_neither_does_a_lost_lead() {
         let fences = fences();
         fences.set(VOLUME, Standing::Lapsed("away".to_owned()));
@@ -273,7 +273,7 @@ mod tests {
         assert!(!second.await.unwrap());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_command_waits_for_a_new_leader_to_read_the_marker() {
         let fences = fences();
         let waiting = tokio::spawn({

@@ -242,13 +242,14 @@ mod tests {
 
     #[test]
     fn a_leader_that_slept_does_not_trust_its_lease() {
-        let lease = Duration::from_millis(500);
+        let lease = Duration::from_secs(60);
         let mut sleeps = Sleeps::new();
         assert!(!sleeps.woke_within(lease));
         BootInstant::sleep(Duration::from_secs(5));
         assert!(sleeps.woke_within(lease));
         assert!(sleeps.woke_within(lease), "it may not have been renewed");
-        std::thread::sleep(lease);
+        // As if a whole lease had passed since then.
+        sleeps.woke = Some(sleeps.woke.unwrap().checked_sub(lease).unwrap());
         assert!(!sleeps.woke_within(lease));
     }
 }

@@ -278,6 +278,13 @@ mod tests {
         super::super::open(&fence, "vol").unwrap()
     }
 
+    /// Uses a lease that is too long to wait out within the test.
+    async fn take_without_waiting(register: &Register, how: How) -> Taken {
+        let taking = take_over(register, me(2, 1), "", Duration::from_secs(3600), how);
+        let taken = tokio::time::timeout(Duration::from_secs(60), taking).await;
+        taken.expect("it does not wait for the lease").unwrap()
+    }
+
     #[tokio::test]
     async fn a_dead_writers_lease_is_waited_out_and_taken_once() {
         let register = register("dead");
@@ -297,8 +304,8 @@ mod tests {
         assert!(begun.elapsed() >= LEASE, "{taken:?}");
         assert_eq!(taken.before.unwrap().cluster, 1);
         // Again: it is ours.
-        let again = take_over(&register, me(2, 1), "", LEASE, How::LeaseOut).await;
-        assert!(again.unwrap().waited < LEASE);
+        let again = take_without_waiting(&register, How::LeaseOut).await;
+        assert_eq!(again.before, None);
         let late = take_over(&register, me(4, 1), "", LEASE, How::LeaseOut).await;
         assert!(matches!(late, Err(TakeError::TakenBy(_))), "{late:?}");
     }
@@ -342,8 +349,8 @@ mod tests {
     async fn a_demoted_one_is_not_waited_for() {
         let register = register("demoted");
         claim(&register, me(1, 0), "", LEASE).await.unwrap();
-        let taken = take_over(&register, me(2, 1), "", LEASE, How::Demoted).await;
-        assert!(taken.unwrap().waited < LEASE);
+        let taken = take_without_waiting(&register, How::Demoted).await;
+        assert_eq!(taken.before.unwrap().cluster, 1);
     }
 
     #[tokio::test]

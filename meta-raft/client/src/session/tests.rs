@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
@@ -422,18 +422,12 @@ async fn a_redirect_is_followed_and_a_silent_leader_is_left() {
     let line = first.line().await;
     // The first falls silent, with its connection open; the second takes over.
     *second.refuse.lock() = None;
-    let begun = Instant::now();
     let mut resumed = second.line().await;
     // The attach asks several nodes, and its request to this one may arrive only now.
     if resumed.hello.session == 0 {
         resumed = second.line().await;
     }
     assert_eq!(resumed.hello.session, SESSION);
-    assert!(
-        begun.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        begun.elapsed()
-    );
     drop((line, session));
 }
 
@@ -681,12 +675,13 @@ async fn detaching_sends_what_is_queued_and_says_goodbye() {
         }
         panic!("no goodbye");
     });
-    let begun = Instant::now();
-    session.detach().await;
-    assert!(
-        begun.elapsed() < Duration::from_millis(900),
-        "it did not wait in vain"
-    );
+    let mut detach = std::pin::pin!(session.detach());
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(detach.as_mut().poll(&mut context).is_pending());
+    // Nothing polls `detach` meanwhile, so its timeout cannot be what ends the session.
+    let ended = tokio::time::timeout(Duration::from_secs(60), session.ended());
+    assert_eq!(ended.await.unwrap(), "detached");
+    assert!(detach.as_mut().poll(&mut context).is_ready());
     assert_eq!(server.await.unwrap(), 1, "the release");
     assert!(matches!(
         waiting.await.unwrap(),
@@ -755,14 +750,17 @@ async fn nobody_there_is_said_soon_and_with_the_addresses() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
-    let options = ClusterOptions {
-        unreachable_after: Duration::from_millis(200),
-        ..Default::default()
+    let with_deadline = |seconds| {
+        let options = ClusterOptions {
+            deadline: Duration::from_secs(seconds),
+            unreachable_after: Duration::from_millis(200),
+            ..Default::default()
+        };
+        Cluster::new(vec![address.clone()], Token::new(TOKEN).unwrap(), options)
     };
-    let nobody = Cluster::new(vec![address.clone()], Token::new(TOKEN).unwrap(), options);
-    let begun = Instant::now();
-    let error = nobody.status().await.unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(2));
+    let (patient, nobody) = (with_deadline(3600), with_deadline(30));
+    let status = tokio::time::timeout(Duration::from_secs(60), patient.status()).await;
+    let error = status.expect("it ends before the deadline").unwrap_err();
     let text = error.to_string();
     assert!(
         text.contains(&address) && text.contains("heliofs meta"),
