@@ -9,6 +9,7 @@
 //! - `copies`: what this region's bucket lacks; `copy_state`: what that comes to
 //! - `kept`: inline data that a mirror keeps for segments which that bucket lacks
 //! - `pins`: records held as they were at one position; `shown`: kept on disk, when that position stands still
+//! - `deletion_queue`: finds the oldest segment that waits for deletion
 //! - `dirty`: segments that proxies have yet to upload
 //! - `backups`: what a backup retains; `scratch`: a temporary database into which one is replayed
 //! - `seal`: secrets at rest
@@ -20,6 +21,7 @@
 mod backups;
 mod copies;
 mod copy_state;
+mod deletion_queue;
 pub mod digests;
 pub mod directory;
 mod dirty;

@@ -97,6 +97,65 @@ fn a_tree_of_small_directories_is_freed_with_few_commands_and_no_search() {
 }
 
 #[test]
+fn delegating_a_live_directory_does_not_search_for_tree_removals() {
+    use meta_core::{Corruption, View};
+    type Page = Result<Vec<(Bytes, Bytes)>, Corruption>;
+    struct NoScans<V>(V);
+    impl<V: View> View for NoScans<V> {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, from: &[u8], _: &[u8], _: usize) -> Page {
+            panic!("a scan from {from:?}")
+        }
+
+        fn scan_back(&self, from: &[u8], to: &[u8], max: usize) -> Page {
+            self.scan(from, to, max)
+        }
+    }
+
+    let mut volume = volume();
+    let directory = Ino(ino(&volume.run(mkdir(ROOT, "live")).unwrap()));
+    let view = NoScans(&volume.records);
+    assert!(query::deferring::may_defer_on_terms(&view, VOLUME, directory).unwrap());
+}
+
+#[test]
+fn a_clone_is_charged_for_its_attributes_until_it_is_reaped() {
+    let mut volume = volume();
+    let target = ino(&volume.run(mkdir(ROOT, "target")).unwrap());
+    let sources = ["a", "b"].map(|name| file(&mut volume, ROOT, name.into(), 1));
+    for source in sources {
+        volume
+            .run(set_xattr(source, "user.a", vec![7_u8; 9000]))
+            .unwrap();
+    }
+    let quota = v1::QuotaSet {
+        kind: v1::QuotaKind::Directory.into(),
+        id: target,
+        bytes_max: Some(10_000),
+        inodes_max: None,
+    };
+    volume.run(Op::QuotaSet(quota)).unwrap();
+    volume
+        .run(Op::QuotaStep(v1::QuotaStep { directory: target }))
+        .unwrap();
+    let session = volume.begin_session();
+    let both = volume.send(session, 1, 1, clone(target, &sources));
+    assert_eq!(both.error(), FsError::QuotaExceeded);
+    for (sequence, source) in [2, 3].into_iter().zip(sources) {
+        let reply = volume.send(session, sequence, 1, clone(target, &[source]));
+        assert_eq!(reply.error(), FsError::None);
+        volume.check();
+        let copy = ino(&volume
+            .run(unlink(target, source.to_string(), false))
+            .unwrap());
+        reap(&mut volume, vec![copy]);
+    }
+}
+
+#[test]
 fn reaping_many_spares_named_files_and_continues_large_ones() {
     let mut volume = volume();
     let named = file(&mut volume, ROOT, "named".into(), 1);

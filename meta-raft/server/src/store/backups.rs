@@ -16,9 +16,7 @@ impl State {
 
     /// The position of the oldest command whose freed object is still in the deletion queue.
     pub fn oldest_deletion(&self, volume: VolumeId) -> std::io::Result<Option<Position>> {
-        let generation = self.generation();
-        let oldest = generation.local_range(local::all_deletions(volume)).next();
-        let oldest = oldest.transpose().map_err(io_error)?;
+        let oldest = self.first_deletion(volume)?;
         Ok(oldest.map(|(_, value)| local::decode_freed(&value)))
     }
 

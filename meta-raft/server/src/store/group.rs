@@ -483,11 +483,13 @@ impl<'e> Group<'_, 'e> {
         }
         self.unqueued.remove(&(volume, segment));
         let freed = [&local::encode_freed(position)[..], &bytes.to_be_bytes()].concat();
-        self.put_local(&local::deletion(volume, at, segment), &freed);
+        let key = local::deletion(volume, at, segment);
+        self.put_local(&key, &freed);
         self.put_local(&local::deletion_of(volume, segment), &at.0.to_be_bytes());
         self.freed.insert((volume, segment), at);
         if let Some(known) = self.memory.volumes.get_mut(&volume) {
             known.waiting += 1;
+            known.queue_start.queued(&key);
         }
         self.queues_changed.insert(volume);
         Ok(())

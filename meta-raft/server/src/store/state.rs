@@ -21,6 +21,7 @@ use rocksdb::{
 };
 use tokio::sync::watch;
 
+use super::deletion_queue::QueueStart;
 use super::digests::Digest;
 use super::directory::{StateDirectory, sync_tree};
 use super::dirty::Dirty;
@@ -43,7 +44,7 @@ const LOCAL: &str = "local";
 const FAMILIES: [&str; 3] = [REPLICATED, LOCAL, rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
 
 /// Key and value.
-type Record = (Box<[u8]>, Box<[u8]>);
+pub(super) type Record = (Box<[u8]>, Box<[u8]>);
 
 /// One opened `state-<n>`.
 pub(super) struct Generation {
@@ -202,6 +203,7 @@ pub(super) struct Known {
     pub backup: v1::BackupRecord,
     pub digest: Digest,
     pub waiting: u64,
+    pub queue_start: QueueStart,
     /// Entry of the last place written.
     pub placed: Option<u64>,
     /// What is kept for mirrors, by their names.
@@ -566,8 +568,12 @@ impl State {
         .flatten()
         .min()
         .filter(|_| !Bug::EarlyDeletions.is_planted());
+        let (_, end) = local::deletions_before(volume, freed_before);
+        let due = match self.first_deletion(volume)? {
+            Some((first, _)) if first[..] < end[..] => (first.into_vec(), end),
+            _ => return Ok(Vec::new()),
+        };
         let generation = self.generation();
-        let due = local::deletions_before(volume, freed_before);
         let mut segments = Vec::new();
         for item in generation.local_range(due).take(segments_max) {
             let (key, value) = item.map_err(io_error)?;
@@ -897,6 +903,7 @@ fn load_volume(
         backup,
         digest: Digest::new(position, time, sums),
         waiting: waiting.map_or(0, u64::from_be_bytes),
+        queue_start: QueueStart::default(),
         placed: place.map(|place| place.index),
         slots,
         copies: copies.unwrap_or_default(),

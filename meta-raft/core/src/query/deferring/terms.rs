@@ -57,10 +57,6 @@ pub(crate) fn is_discarded(
     ino: Ino,
 ) -> Result<bool, Corruption> {
     let trash = trash_of(view, volume)?;
-    let (from, to) = keys::tag_range(volume, Tag::RemoveTree);
-    if trash.is_none() && view.scan(&from, &to, 1)?.is_empty() {
-        return Ok(false);
-    }
     let mut at = ino;
     for _ in 0..TRASH_DEPTH_MAX {
         if at == Ino::ROOT {
@@ -68,7 +64,11 @@ pub(crate) fn is_discarded(
         }
         match get::<InodeRecord>(view, &keys::inode(volume, at))? {
             Some(inode) if inode.nlink > 0 && Some(at) != trash => at = inode.parent,
-            _ => return Ok(true),
+            _ => {
+                // This scan comes last because it passes a tombstone for each removed directory.
+                let (from, to) = keys::tag_range(volume, Tag::RemoveTree);
+                return Ok(trash.is_some() || !view.scan(&from, &to, 1)?.is_empty());
+            }
         }
     }
     Ok(false)

@@ -14,6 +14,7 @@ use prost::Message;
 use super::copies::begin_walk;
 use super::{Answer, Group, Halt, NO_SUCH_VOLUME, Outcome, Refused, invalid};
 use crate::replies::LocalReply;
+use crate::store::deletion_queue::QueueStart;
 use crate::store::digests::Digest;
 use crate::store::local::Place;
 use crate::store::objects::store_followed;
@@ -472,6 +473,7 @@ impl<'e> Group<'_, 'e> {
             digest: Digest::new(head.position, head.time, sums),
             // What waited for deletion may live in the history that was loaded; `gc` finds what does not.
             waiting: 0,
+            queue_start: QueueStart::default(),
             placed: None,
             slots,
             // What the bucket has is found out again.
