@@ -24,6 +24,9 @@ pub struct Cloned {
     pub entries: u64,
     /// The size of the files.
     pub bytes: u64,
+    /// Whether directories of the source changed before they had been copied. Files that were
+    /// removed or moved during the copy may then be missing from it.
+    pub source_changed: bool,
 }
 
 /// Fails unless this process may clone. [`clone`] checks this too.
@@ -69,5 +72,18 @@ pub async fn clone_in(
     let cloner = Cloner::new(session, Kind::Clone, progress);
     cloner.run(from, to).await?;
     let (entries, bytes) = cloner.copied();
-    Ok(Cloned { entries, bytes })
+    let source_changed = cloner.source_changed();
+    drop(cloner);
+    // A failure would rule out trees that are in use, and remove the last copy of deleted files.
+    if source_changed {
+        progress.note(
+            "warning: the source changed during the copy, so files that were removed or moved \
+             meanwhile may be missing",
+        );
+    }
+    Ok(Cloned {
+        entries,
+        bytes,
+        source_changed,
+    })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use heliofs_admin::progress::{Progress, Stage, Unit};
-use heliofs_admin::volume::clone::clone_in;
+use heliofs_admin::volume::clone::{Cloned, clone_in};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, command::Op};
 use meta_client::{Session, SessionOptions, Token};
@@ -97,7 +97,7 @@ impl Tree {
     }
 
     /// Clones `/source` to `/copy`.
-    fn clone_during(self: &Arc<Self>, change: fn(&Self)) -> heliofs_sdk::Result<()> {
+    fn clone_during(self: &Arc<Self>, change: fn(&Self)) -> heliofs_sdk::Result<Cloned> {
         let hook = Hook {
             tree: Arc::clone(self),
             change,
@@ -106,7 +106,7 @@ impl Tree {
         let cloning = clone_in(&self.session, Path::new("source"), Path::new("copy"), &hook);
         let cloned = self.runtime.block_on(cloning);
         assert!(hook.has_run.load(Ordering::Relaxed), "{cloned:?}");
-        cloned.map(drop)
+        cloned
     }
 }
 
@@ -143,7 +143,7 @@ impl Stage for Hook {
 fn a_tree_is_cloned_and_freed_with_far_fewer_commands_than_files() {
     let (_cluster, tree) = Tree::start();
     let before = tree.commands();
-    tree.clone_during(|_| {}).unwrap();
+    assert!(!tree.clone_during(|_| {}).unwrap().source_changed);
     assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
     tree.run(remove(1, "copy"));
     tree.runtime.block_on(async {
@@ -169,6 +169,15 @@ fn a_name_that_is_created_again_is_copied_once() {
         tree.run(create(large, "0", FileKind::Fifo));
     };
     tree.clone_during(change).unwrap();
+    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
+}
+
+#[test]
+fn a_clone_reports_a_file_that_was_removed_before_it_was_listed() {
+    let (_cluster, tree) = Tree::start();
+    tree.run(create(tree.ino("source/large"), "last", FileKind::Fifo));
+    let cloned = tree.clone_during(|tree| tree.run(remove(tree.ino("source/large"), "last")));
+    assert!(cloned.unwrap().source_changed);
     assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
 }
 

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
@@ -79,6 +80,9 @@ pub(crate) struct Cloner<'a> {
     bar: Box<dyn Stage>,
     copied: AtomicU64,
     bytes: AtomicU64,
+    /// The volume's time when the first inode of the copy was created.
+    began: OnceLock<i64>,
+    source_changed: AtomicBool,
 }
 
 /// What became of one name.
@@ -114,6 +118,8 @@ impl<'a> Cloner<'a> {
             bar: progress.stage(what, 0, Unit::Items),
             copied: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
+            began: OnceLock::new(),
+            source_changed: AtomicBool::new(false),
         }
     }
 
@@ -132,6 +138,11 @@ impl<'a> Cloner<'a> {
             gid: attr.gid,
             ..self.root()
         }
+    }
+
+    /// Whether a directory changed after the copy had begun and before its entries were copied.
+    pub(crate) fn source_changed(&self) -> bool {
+        self.source_changed.load(Ordering::Relaxed)
     }
 
     fn root(&self) -> v1::Caller {
@@ -296,7 +307,11 @@ impl<'a> Cloner<'a> {
                 running.push(self.job(job, top.target));
             }
             match running.try_next().await? {
-                Some(outcome) => walk.record(outcome),
+                Some(outcome) => {
+                    self.source_changed
+                        .fetch_or(outcome.vanished, Ordering::Relaxed);
+                    walk.record(outcome);
+                }
                 None => break,
             }
         }
@@ -382,6 +397,10 @@ impl<'a> Cloner<'a> {
             }
             Err(error) => return Err(error.into()),
         };
+        // A name that was removed before this listing has left no other trace.
+        if page.dir.map(|it| it.ctime) > self.began.get().copied() {
+            self.source_changed.store(true, Ordering::Relaxed);
+        }
         outcome.next = page
             .entries
             .last()
@@ -575,6 +594,7 @@ impl<'a> Cloner<'a> {
         });
         let made = self.change(self.caller(source), create).await?.attr;
         let made = made.unwrap_or_default();
+        self.began.get_or_init(|| made.ctime);
         self.disinherit(source, &made).await?;
         Ok(made.ino)
     }
