@@ -571,20 +571,33 @@ proptest! {
     #![proptest_config(config(96))]
 
     #[test]
-    fn the_parts_of_a_check_find_what_the_whole_finds(
-        steps in quota_steps(120), lost in any::<prop::sample::Index>(), of in 1u64..5,
+    fn a_check_names_what_a_lost_record_leaves_dangling(
+        steps in quota_steps(120), lost in any::<prop::sample::Index>(),
     ) {
         let (world, ..) = run(&steps);
-        let mut records = world.records;
-        let damage: Vec<_> = records.keys().cloned().collect();
-        let lost = lost.get(&damage);
+        let sound = world.records;
+        // The tallies stand in for lookups between these records, so each one of them is tried.
+        for lost in sound.keys() {
+            let expected: &[&str] = match Tag::of(lost) {
+                Some(Tag::Name) => &["has no matching name entry", " names"],
+                Some(Tag::Cookie) => &["disagree"],
+                Some(Tag::Segment) => &["which has no record"],
+                _ => continue,
+            };
+            let mut records = sound.clone();
+            records.remove(lost);
+            let mut found = invariants::check(&records, VOLUME).unwrap_err();
+            // A directory's size is compared without a tally.
+            found.retain(|it| !it.contains("bytes of names"));
+            for words in expected {
+                prop_assert!(found.iter().any(|it| it.contains(*words)), "{lost:?}: {found:?}");
+            }
+        }
+
+        let damage: Vec<_> = sound.keys().cloned().collect();
+        let (lost, mut records) = (lost.get(&damage), sound);
         records.remove(lost);
-        let all = |found: Result<(), Vec<String>>| found.err().unwrap_or_default();
-        let whole: BTreeSet<String> = all(invariants::check(&records, VOLUME)).into_iter().collect();
-        let parts = (0..of).flat_map(|index| {
-            all(invariants::check_part(&records, VOLUME, invariants::Part { index, of }))
-        });
-        prop_assert_eq!(&whole, &parts.collect::<BTreeSet<_>>());
+        let is_missed = invariants::check_part(&records, VOLUME, invariants::Part::WHOLE).is_err();
         // What nothing refers to may be lost without a trace, and so may what only commands look at.
         let traceless = matches!(
             Tag::of(lost),
@@ -593,7 +606,7 @@ proptest! {
         // A user's or a group's quota, while it is taken back, is one of these.
         let owners = Tag::of(lost) == Some(Tag::Quota)
             && keys::number(lost, 0) != Some(QuotaKind::Directory as u64);
-        prop_assert!(traceless || owners || !whole.is_empty(), "{lost:?} was not missed");
+        prop_assert!(traceless || owners || is_missed, "{lost:?} was not missed");
     }
 }
 
