@@ -46,22 +46,30 @@ pub struct Claim {
     pub ino: u64,
     /// 0 for the other kinds.
     pub silent_ms: u64,
+    /// For [`Kind::Silence`], the epoch in which the session last reported its locks. A source that
+    /// has handed the volume over grants locks without claims, so a later epoch may lack some.
+    pub epoch: u64,
 }
 
-struct Number(u64);
+#[derive(Default)]
+struct Contact {
+    silent_ms: u64,
+    epoch: u64,
+}
 
-impl Record for Number {
+impl Record for Contact {
     fn encode(&self) -> Bytes {
         let mut w = Writer::record(1);
-        w.varint(self.0);
+        w.varint(self.silent_ms);
+        w.varint(self.epoch);
         w.finish()
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
         let mut r = Reader::record(key, value, 1)?;
-        let number = r.varint()?;
+        let (silent_ms, epoch) = (r.varint()?, r.varint()?);
         r.end()?;
-        Ok(Self(number))
+        Ok(Self { silent_ms, epoch })
     }
 }
 
@@ -100,10 +108,12 @@ fn decode(key: &[u8], value: &Bytes) -> Result<Claim, Corruption> {
         key: key.to_vec(),
         why: "key is too short",
     })?;
+    let Contact { silent_ms, epoch } = Contact::decode(key, value)?;
     Ok(Claim {
         session,
         ino,
-        silent_ms: Number::decode(key, value)?.0,
+        silent_ms,
+        epoch,
     })
 }
 
@@ -152,7 +162,17 @@ pub(crate) fn begin<V: View>(txn: &mut Txn<V>, session: SessionId) -> Result<(),
     if txn.core_level < CORE_LEVEL {
         return Ok(());
     }
-    txn.put(silence_key(txn.volume, session.0), &Number(0))
+    set_silence(txn, session.0, 0)
+}
+
+fn set_silence<V: View>(txn: &mut Txn<V>, session: u64, silent_ms: u64) -> Result<(), Corruption> {
+    let key = silence_key(txn.volume, session);
+    let before: Option<Contact> = txn.get(&key)?;
+    let epoch = match before {
+        Some(before) if silent_ms > 0 => before.epoch,
+        _ => u64::from(txn.position.epoch.0),
+    };
+    txn.put(key, &Contact { silent_ms, epoch })
 }
 
 /// Removes records of a session that has ended. Returns whether none is left.
@@ -182,9 +202,9 @@ pub(crate) fn note<V: View>(txn: &mut Txn<V>, op: &v1::Yield) -> Result<(), Corr
         }
         let lock = |ino| key(volume, &[Kind::Lock as u64, note.session, ino]);
         match note.fact {
-            Some(Fact::Claim(ino)) => txn.put(lock(ino), &Number(0))?,
+            Some(Fact::Claim(ino)) => txn.put(lock(ino), &Contact::default())?,
             Some(Fact::Release(ino)) => txn.remove(lock(ino))?,
-            Some(Fact::SilentMs(ms)) => txn.put(silence_key(volume, note.session), &Number(ms))?,
+            Some(Fact::SilentMs(ms)) => set_silence(txn, note.session, ms)?,
             None => {}
         }
     }
@@ -211,7 +231,7 @@ pub(crate) fn index_delegations<V: View>(
             continue;
         }
         let ino = keys::number(&change.key, 0).expect("the command has made the key");
-        for (session, value) in [(old, None), (new, Some(Number(0).encode()))] {
+        for (session, value) in [(old, None), (new, Some(Contact::default().encode()))] {
             if let Some(session) = session {
                 overlay.set(key(volume, &[Kind::Delegation as u64, session, ino]), value)?;
             }
@@ -231,7 +251,7 @@ pub(crate) fn regranted<V: View>(
         return Ok(());
     }
     let key = key(txn.volume, &[Kind::Delegation as u64, session.0, ino]);
-    txn.put(key, &Number(0))
+    txn.put(key, &Contact::default())
 }
 
 /// Gives new orphans the `record` with their command's time. A deferred operation brings an

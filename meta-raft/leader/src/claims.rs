@@ -11,18 +11,11 @@ use std::time::{Duration, Instant};
 use heliofs_proto::v1::{SessionNote, session_note::Fact};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 
+/// Stands for no silence where the record must be reset all the same when the session is heard.
+pub(crate) const NEEDS_RESET: Duration = Duration::from_millis(1);
+
 /// A claim outlasts its last lock by this long, so that repeated locks need no commit.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(10);
-
-/// What became of a command with notes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Written {
-    Committed,
-    /// The fence store allows no change.
-    Fenced,
-    /// The volume is probably led elsewhere by now.
-    Unknown,
-}
 
 #[derive(Default)]
 struct Claimant {
@@ -196,8 +189,7 @@ impl Claims {
         self.notes.drain(..count).collect()
     }
 
-    /// Takes the outcome of a command. One that has not certainly committed may still do so.
-    pub(crate) fn written(&mut self, notes: &[SessionNote], is_committed: bool, now: Instant) {
+    pub(crate) fn committed(&mut self, notes: &[SessionNote], now: Instant) {
         for note in notes {
             let Some(claimant) = self.sessions.get_mut(&note.session) else {
                 continue;
@@ -205,18 +197,33 @@ impl Claims {
             match note.fact {
                 Some(Fact::Claim(ino)) => {
                     claimant.wanted.remove(&ino);
-                    claimant.locks.extend(is_committed.then_some((ino, now)));
+                    claimant.locks.insert(ino, now);
                 }
                 Some(Fact::SilentMs(0)) => {
                     claimant.resets = claimant.resets.saturating_sub(1);
-                    if is_committed {
-                        claimant.is_indexed = true;
-                    } else if claimant.is_indexed {
-                        // Its next frame tries again.
-                        claimant.silence = claimant.silence.max(Duration::from_millis(1));
-                    }
+                    claimant.is_indexed = true;
                 }
                 _ => {}
+            }
+        }
+    }
+
+    /// The notes may not have committed, and the task ends. Claims and releases keep their order
+    /// for the next one. Resets are given up, because a fenced volume must still renew leases.
+    pub(crate) fn failed(&mut self, notes: Vec<SessionNote>) {
+        self.is_writing = false;
+        let later = std::mem::take(&mut self.notes);
+        for note in notes.into_iter().chain(later) {
+            let Some(claimant) = self.sessions.get_mut(&note.session) else {
+                continue;
+            };
+            if matches!(note.fact, Some(Fact::SilentMs(_))) {
+                claimant.resets = 0;
+                if claimant.is_indexed {
+                    claimant.silence = claimant.silence.max(NEEDS_RESET);
+                }
+            } else {
+                self.notes.push_back(note);
             }
         }
     }

@@ -92,7 +92,7 @@ pub(crate) struct Delegation {
 }
 
 impl VolumeSessions {
-    /// The indexed delegations in the trees at `tops`.
+    /// The indexed delegations in the trees at `tops`. For a file, that of its directory counts too.
     pub(crate) async fn delegations(
         &self,
         whose: Whose,
@@ -103,16 +103,31 @@ impl VolumeSessions {
             Whose::AllBut(_) => None,
         };
         let (mut trees, mut all) = (Trees::new(self.id, tops), Vec::new());
+        let mut covering = Vec::new();
+        for &top in tops {
+            let attr = self
+                .records
+                .snapshot_view(|view| found(query::get_attr(view, self.id, Ino(top))))?;
+            covering.extend(
+                attr.filter(|it| it.kind() != FileKind::Directory)
+                    .map(|it| it.parent),
+            );
+        }
         let mut after: Option<Claim> = None;
         loop {
             after = self.records.snapshot_view(|view| {
                 let page = claims::list(view, self.id, Kind::Delegation, only, after, PAGE)?;
                 for claim in page.iter().filter(|it| whose != Whose::AllBut(it.session)) {
-                    if let Some(attr) = trees.find(view, claim.ino)? {
+                    let kind = if covering.contains(&claim.ino) {
+                        Some(FileKind::Directory)
+                    } else {
+                        trees.find(view, claim.ino)?.map(|attr| attr.kind())
+                    };
+                    if let Some(kind) = kind {
                         all.push(Delegation {
                             session: claim.session,
                             ino: claim.ino,
-                            is_directory: attr.kind() == FileKind::Directory,
+                            is_directory: kind == FileKind::Directory,
                             stands: query::holds(view, self.id, Ino(claim.ino))?[0].is_some(),
                         });
                     }
@@ -133,17 +148,10 @@ impl VolumeSessions {
         mut waits: Vec<(u64, Returned)>,
         top: u64,
     ) -> Result<(), Corruption> {
-        let mut checked = HashSet::new();
+        let mut bystanders = Bystanders::new(top, |it| it.is_directory && it.stands);
         loop {
             waits.retain_mut(|(_, returned)| returned.try_recv() == Err(TryRecvError::Empty));
-            let mut lapsed = self.lapsed(waits.iter().map(|it| it.0).collect());
-            lapsed.retain(|session| checked.insert(*session));
-            for session in lapsed {
-                let held = self.delegations(Whose::Only(session), &[top]).await?;
-                if !held.iter().any(|it| it.is_directory && it.stands) {
-                    waits.retain(|it| it.0 != session);
-                }
-            }
+            bystanders.remove_from(self, &mut waits).await?;
             let Some((_, returned)) = waits.last_mut() else {
                 return Ok(());
             };
@@ -152,11 +160,44 @@ impl VolumeSessions {
             }
         }
     }
+}
 
-    /// Keeps the sessions of which `Soft::has_lapsed` is true.
-    pub(crate) fn lapsed(&self, mut sessions: Vec<u64>) -> Vec<u64> {
-        let (soft, now) = (self.soft(), Instant::now());
-        sessions.retain(|session| soft.has_lapsed(*session, self.lease, now));
-        sessions
+/// Decides which silent sessions the work on one tree need not wait for.
+pub(crate) struct Bystanders {
+    top: u64,
+    matters: fn(&Delegation) -> bool,
+    checked: HashSet<u64>,
+}
+
+impl Bystanders {
+    pub(crate) fn new(top: u64, matters: fn(&Delegation) -> bool) -> Self {
+        let checked = HashSet::new();
+        Self {
+            top,
+            matters,
+            checked,
+        }
+    }
+
+    /// Removes the sessions whose lease has ended and that have no delegation that matters.
+    pub(crate) async fn remove_from<T>(
+        &mut self,
+        volume: &VolumeSessions,
+        awaited: &mut Vec<(u64, T)>,
+    ) -> Result<(), Corruption> {
+        let mut lapsed: Vec<u64> = awaited.iter().map(|it| it.0).collect();
+        {
+            let (soft, now) = (volume.soft(), Instant::now());
+            lapsed.retain(|it| soft.has_lapsed(*it, volume.lease, now) && self.checked.insert(*it));
+        }
+        for session in lapsed {
+            let held = volume
+                .delegations(Whose::Only(session), &[self.top])
+                .await?;
+            if !held.iter().any(self.matters) {
+                awaited.retain(|it| it.0 != session);
+            }
+        }
+        Ok(())
     }
 }

@@ -8,7 +8,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 use meta_core::Corruption;
 
-use crate::delegations::Whose;
+use crate::delegations::Bystanders;
 use crate::hub::VolumeSessions;
 
 /// How often it is looked whether all have answered.
@@ -22,12 +22,22 @@ pub async fn store_all(
     until: Instant,
 ) -> (u64, Vec<v1::Unstored>) {
     let call = volume.soft().begin_call(call);
+    (call, flushed(volume, call, until, |_, _| true).await)
+}
+
+/// Waits until no mount that `matters` has yet to respond to `call`. Returns those that are left.
+async fn flushed(
+    volume: &VolumeSessions,
+    call: u64,
+    until: Instant,
+    matters: impl Fn(u64, Instant) -> bool,
+) -> Vec<v1::Unstored> {
     loop {
         let now = Instant::now();
-        let unstored = volume.soft().unstored(call, now);
-        let fails = unstored.iter().any(|mount| mount.files > 0);
-        if unstored.is_empty() || fails || now >= until {
-            return (call, unstored);
+        let mut left = volume.soft().unstored_among(call, |_| true, now);
+        left.retain(|(session, _)| matters(*session, now));
+        if left.is_empty() || left.iter().any(|(_, mount)| mount.files > 0) || now >= until {
+            return left.into_iter().map(|(_, mount)| mount).collect();
         }
         tokio::time::sleep(LOOK).await;
     }
@@ -49,20 +59,15 @@ pub async fn store_for_copy(
         ask.below
     };
     let mut awaited: HashSet<u64> = ask.sessions.iter().copied().collect();
-    let mut checked = HashSet::new();
+    // A revoked delegation counts too, because its data may still come.
+    let mut bystanders = Bystanders::new(top, |_| true);
     loop {
         let now = Instant::now();
         let wanted = |session: u64| awaited.is_empty() || awaited.contains(&session);
         let mut left = volume.soft().unstored_among(call, wanted, now);
         let fails = left.iter().any(|(_, mount)| mount.files > 0);
-        let mut lapsed = volume.lapsed(left.iter().map(|it| it.0).collect());
-        lapsed.retain(|session| !fails && checked.insert(*session));
-        for session in lapsed {
-            // A revoked delegation counts too, because its data may still come.
-            let held = volume.delegations(Whose::Only(session), &[top]).await?;
-            if held.is_empty() {
-                left.retain(|it| it.0 != session);
-            }
+        if !fails {
+            bystanders.remove_from(volume, &mut left).await?;
         }
         if left.is_empty() || fails || now >= until {
             let (sessions, unstored) = left.into_iter().unzip();
@@ -83,7 +88,11 @@ pub struct Stop(Option<Arc<VolumeSessions>>);
 impl Stop {
     /// As [`store_all`]; from then on nothing is held back. Most is stored before anybody has to wait for it.
     pub async fn begin(volume: &Arc<VolumeSessions>, until: Instant) -> (Self, Vec<v1::Unstored>) {
-        let (_, unstored) = store_all(volume, 0, until).await;
+        // Only the second call waits for silent mounts, so they cost one session timeout in all.
+        let call = volume.soft().begin_call(0);
+        let is_heard =
+            |session: u64, now: Instant| !volume.soft().has_lapsed(session, volume.lease, now);
+        let unstored = flushed(volume, call, until, is_heard).await;
         volume.soft().begin_stop();
         let stop = Self(Some(Arc::clone(volume)));
         if !unstored.is_empty() {

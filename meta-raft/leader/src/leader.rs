@@ -8,7 +8,6 @@ use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 use tokio::sync::watch;
 
-use crate::claims::Written;
 use crate::damage::Damage;
 use crate::hub::{Hub, VolumeSessions};
 use crate::leadership::Leadership;
@@ -55,7 +54,8 @@ impl Leader {
         futures::future::join_all(logged).await;
     }
 
-    /// Starts to log the queued notes about sessions, unless that is under way.
+    /// Starts to log the queued notes about sessions, unless that is under way. After a failure,
+    /// the expiry driver calls this again.
     pub(crate) fn log_notes(self: &Arc<Self>, volume: &Arc<VolumeSessions>) {
         if !volume.soft().claims.begin_writing() {
             return;
@@ -67,27 +67,31 @@ impl Leader {
                 if notes.is_empty() {
                     break;
                 }
-                let outcome = leader.write_notes(&volume, notes.clone()).await;
-                volume.soft().notes_written(&notes, outcome, Instant::now());
+                if !leader.write_notes(&volume, notes.clone()).await {
+                    volume.soft().claims.failed(notes);
+                    volume.noted.notify_waiters();
+                    break;
+                }
+                volume.soft().notes_committed(&notes, Instant::now());
                 volume.noted.notify_waiters();
             }
         });
     }
 
-    async fn write_notes(&self, volume: &VolumeSessions, notes: Vec<v1::SessionNote>) -> Written {
+    /// Returns whether they have certainly committed.
+    async fn write_notes(&self, volume: &VolumeSessions, notes: Vec<v1::SessionNote>) -> bool {
         if volume.soft().is_over() {
-            return Written::Unknown;
+            return false;
         }
         let op = Op::Yielded(v1::Yield {
             notes,
             ..Default::default()
         });
         match self.node.propose(volume.id, op).await.map(|it| it.error()) {
-            Ok(FsError::None) => Written::Committed,
-            Err(ProposeError::Fenced(_)) => Written::Fenced,
+            Ok(FsError::None) => true,
             outcome => {
                 tracing::debug!(?outcome, "notes about sessions were not committed");
-                Written::Unknown
+                false
             }
         }
     }

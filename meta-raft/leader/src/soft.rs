@@ -300,7 +300,6 @@ impl Soft {
         }
         self.grants.interest.begin(session);
         self.sessions.attach(session, stream, outbox, facts, now);
-        self.claims.heard(session);
         self.survey.returned(session);
         true
     }
@@ -331,6 +330,15 @@ impl Soft {
             let ino = lock.ino;
             tracing::warn!(session, %mount, ino, ?verdict, "a reconnected mount has lost a lock");
         }
+        if self.has_claims()
+            && let Some(known) = self.sessions.get(session)
+        {
+            for lock in locks {
+                self.claims.claim(session, lock.ino, known.heard);
+            }
+        }
+        // The reset follows the claims, because it tells the next leader that they are complete.
+        self.claims.heard(session);
         self.granted(granted);
         self.freed(&freed)
     }

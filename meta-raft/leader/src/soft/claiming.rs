@@ -8,7 +8,7 @@ use meta_core::claims::{self, Kind};
 use meta_core::{Corruption, View};
 
 use super::Soft;
-use crate::claims::KEPT_FOR;
+use crate::claims::{KEPT_FOR, NEEDS_RESET};
 use crate::hub::SessionTimings;
 use crate::outbox::LEASE_SLACK;
 
@@ -44,15 +44,23 @@ impl Soft {
         };
         // No session ends before a lease of the last leader can have expired.
         let silence_max = timings.timeout.saturating_sub(2 * timings.lease);
+        let position = crate::reads::position(view, volume)?.unwrap_or_default();
         for record in all(Kind::Silence)? {
             let Some(known) = self.sessions.get_mut(record.session) else {
                 continue;
             };
             let silence = Duration::from_millis(record.silent_ms);
-            self.claims.indexed(record.session, silence);
             if of_this_cluster {
                 known.silent_before = silence.min(silence_max);
-                self.claims.trust(record.session);
+            }
+            if record.epoch == u64::from(position.epoch.0) {
+                self.claims.indexed(record.session, silence);
+                if of_this_cluster {
+                    self.claims.trust(record.session);
+                }
+            } else {
+                self.claims
+                    .indexed(record.session, silence.max(NEEDS_RESET));
             }
         }
         for claim in all(Kind::Lock)? {

@@ -57,9 +57,9 @@ impl Soft {
         &self,
         (session, _stream): (u64, StreamId),
         ino: u64,
-        now: Instant,
+        _now: Instant,
     ) -> bool {
-        self.may_hold_after(session, ino, ALONE_FOR, now)
+        self.may_hold_after(session, ino, ALONE_FOR)
     }
 
     /// Like [`Soft::may_hold_directory`], for a session that may have been `busy` for some time.
@@ -74,7 +74,7 @@ impl Soft {
     ) -> bool {
         self.tick(now);
         match busy.filter(|_| !self.directory_grants.contains_key(&(session, ino))) {
-            Some(busy) => self.may_hold_after(session, ino, busy.min(ALONE_FOR), now),
+            Some(busy) => self.may_hold_after(session, ino, busy.min(ALONE_FOR)),
             None => self.may_hold_directory((session, stream), ino, now),
         }
     }
@@ -84,12 +84,16 @@ impl Soft {
         self.directory_grants.insert((session, ino), now);
     }
 
-    fn may_hold_after(&self, session: u64, ino: u64, alone_for: Duration, now: Instant) -> bool {
-        // Who has not come back may have anything open.
-        self.grace.is_over(now)
-            && self.delegates(session, FileKind::Directory)
+    fn may_hold_after(&self, session: u64, ino: u64, alone_for: Duration) -> bool {
+        self.delegates(session, FileKind::Directory)
             && !self.grants.interest.is_asked_about(ino, session, alone_for)
             && !self.recalls.is_wanted_against(session, ino)
+    }
+
+    /// Whether the holder of a file's directory may use the file without asking. A session that has
+    /// not come back may have any file open.
+    pub(crate) fn may_cover(&self, session: u64, ino: u64, now: Instant) -> bool {
+        self.grace.is_over(now) && self.is_alone_with(session, ino)
     }
 
     /// No other session has the file open.

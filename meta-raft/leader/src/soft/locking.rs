@@ -2,10 +2,9 @@
 
 use std::time::Instant;
 
-use heliofs_proto::v1::{self, FsError, LockKind, session_note::Fact};
+use heliofs_proto::v1::{self, FsError, LockKind};
 
 use super::{Deferred, LOCK_WAITS_MAX, Soft};
-use crate::claims::Written;
 use crate::locks::{Owner, Ticket, Verdict};
 use crate::outbox::Outgoing;
 use crate::reads;
@@ -60,32 +59,10 @@ impl Soft {
             || self.claims.claim(session, lock.ino, now)
     }
 
-    /// Takes the outcome of notes, and goes on with the requests that waited for their claims.
-    pub(crate) fn notes_written(
-        &mut self,
-        notes: &[v1::SessionNote],
-        outcome: Written,
-        now: Instant,
-    ) {
-        self.claims
-            .written(notes, outcome == Written::Committed, now);
-        if outcome == Written::Committed {
-            return self.decide_deferred(now);
-        }
-        let has_failed = |it: &mut Deferred| {
-            let (session, fact) = (it.ticket.session, Some(Fact::Claim(it.lock.ino)));
-            notes.contains(&v1::SessionNote { session, fact })
-        };
-        let failed: Vec<_> = self.deferred.extract_if(.., has_failed).collect();
-        for Deferred { ticket, .. } in failed {
-            if outcome == Written::Fenced {
-                self.end_wait(ticket, lock_refusal(ticket, FsError::ReadOnly));
-            } else {
-                // The client asks again on its next stream.
-                self.sessions
-                    .send(ticket.session, Outgoing::Moved(String::new()));
-            }
-        }
+    /// Goes on with the requests that waited for these claims.
+    pub(crate) fn notes_committed(&mut self, notes: &[v1::SessionNote], now: Instant) {
+        self.claims.committed(notes, now);
+        self.decide_deferred(now);
     }
 
     fn defer(&mut self, ticket: Ticket, lock: &v1::Lock, test: bool) -> Option<v1::Response> {

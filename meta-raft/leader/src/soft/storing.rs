@@ -61,7 +61,10 @@ impl Soft {
     ) -> Vec<(u64, v1::Unstored)> {
         let mut unstored = Vec::new();
         for (id, known) in self.sessions.iter_mut() {
-            if !known.may_hold_back() || !wanted(*id) {
+            // A mount that fails after it has flushed costs nothing. A new stream is asked again.
+            let answer = &known.storing.answer;
+            let has_flushed = answer.call >= call.max(1) && answer.files == 0;
+            if has_flushed || !known.may_hold_back() || !wanted(*id) {
                 continue;
             }
             let Some((_, outbox)) = &known.stream else {
@@ -172,6 +175,19 @@ mod tests {
         let later = soft.begin_call(0);
         assert!(later > call && soft.begin_call(call) == call);
         assert_eq!(holders(&soft.unstored(later, now)), ["host-1", "host-2"]);
+    }
+
+    #[test]
+    fn a_mount_that_dies_after_its_flush_does_not_delay_a_promotion() {
+        let now = Instant::now();
+        let mut soft = soft(&[1, 2], now);
+        let _frames = [1, 2].map(|session| attach(&mut soft, session, true, now));
+        let call = soft.begin_call(0);
+        assert_eq!(soft.unstored(call, now).len(), 2);
+        soft.stored(1, answer(call, 0));
+        soft.detach(1, 101, now);
+        soft.detach(2, 102, now);
+        assert_eq!(holders(&soft.unstored(call, now)), ["host-2"]);
     }
 
     #[tokio::test]

@@ -324,7 +324,7 @@ impl<V: View> Look<'_, V> {
             } else if holds && attr.flags & AttrFlag::Snapshot as u32 == 0 {
                 let is_covered = attr.nlink == 1 && attr.parent == directory;
                 entry.held = attr.kind() == FileKind::Directory
-                    || is_covered && volume.soft().is_alone_with(session, attr.ino);
+                    || is_covered && volume.soft().may_cover(session, attr.ino, Instant::now());
             }
         }
         Ok(())

@@ -80,12 +80,7 @@ impl SessionStream {
         }
         let held = volume.delegations(Whose::AllBut(session), tops).await?;
         let counts = |it: &&Delegation| it.stands && (it.is_directory || all == ALL_HOLDS);
-        let mut holders: HashSet<u64> = held.iter().filter(counts).map(|it| it.session).collect();
-        for &top in tops {
-            let holds = |view: &&dyn View| query::holds(view, volume.id, Ino(top));
-            let [_, cover] = self.leader.records().snapshot_view(holds)?;
-            holders.extend(cover.map(|it| it.session));
-        }
+        let holders: HashSet<u64> = held.iter().filter(counts).map(|it| it.session).collect();
         let waits = volume
             .soft()
             .recall_from(session, all, |it| holders.contains(&it));

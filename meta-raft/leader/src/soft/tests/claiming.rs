@@ -8,7 +8,7 @@ use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS, ClusterId};
 use meta_core::{Corruption, View};
 
 use super::*;
-use crate::claims::{KEPT_FOR, Written};
+use crate::claims::KEPT_FOR;
 use crate::grants::Cached;
 use crate::hub::{Hub, SessionTimings, VolumeSessions};
 use crate::interest::tests::entry;
@@ -103,7 +103,7 @@ impl Log {
             notes: notes.clone(),
             ..Default::default()
         }));
-        soft.notes_written(&notes, Written::Committed, now);
+        soft.notes_committed(&notes, now);
     }
 }
 
@@ -185,6 +185,54 @@ async fn a_new_leader_delays_only_the_locks_that_an_absent_session_may_have() {
     let _ = soft.end_session(dead, now);
     log.tick(&mut soft, now);
     assert_eq!(drain(&mut frames).await, [Err(7)]);
+}
+
+#[tokio::test]
+async fn a_lock_waits_until_its_claim_can_commit() {
+    let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    let (mut soft, session) = (log.elect(now), log.sessions[0]);
+    let mut frames = resume(&mut soft, session, &[], now);
+    assert!(soft.lock(ticket(session, 1), &lock_of(7), now).is_none());
+    let notes = soft.claims.take_notes();
+    soft.claims.failed(notes);
+    assert_eq!(soft.locks.held(session), 0);
+    assert!(soft.claims.begin_writing());
+    log.tick(&mut soft, now);
+    assert_eq!(next(&mut frames).await.responses[0].error(), FsError::None);
+    assert!(log.elect(now).claims.is_in_doubt(7));
+}
+
+#[test]
+fn after_a_promotion_every_leader_waits_for_sessions_that_have_not_reported_their_locks() {
+    let (mut log, mut now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    log.run(Op::EpochBegin(v1::EpochBegin {
+        epoch: 2,
+        ..Default::default()
+    }));
+    for session in log.sessions {
+        let mut soft = log.elect(now);
+        assert!(soft.claims.is_in_doubt(7));
+        now += 5 * SECOND;
+        resume(&mut soft, session, &[lock_of(session)], now);
+        log.tick(&mut soft, now);
+    }
+    let claims = log.elect(now).claims;
+    assert!(log.sessions.iter().all(|it| claims.is_in_doubt(*it)) && !claims.is_in_doubt(7));
+}
+
+#[test]
+fn a_directory_is_delegated_without_its_files_while_a_session_is_absent() {
+    let now = Instant::now();
+    let mut soft = soft(&[1, 2], now);
+    let facts = ClientFacts {
+        takes_directories: true,
+        ..Default::default()
+    };
+    let _frames = attach_as(&mut soft, 1, facts, now);
+    let _ = soft.settle(1, now);
+    assert!(soft.may_hold_directory((1, 101), 7, now) && !soft.may_cover(1, 8, now));
+    let _ = soft.end_session(2, now);
+    assert!(soft.may_cover(1, 8, now));
 }
 
 #[test]
@@ -297,6 +345,7 @@ async fn work_on_a_tree_waits_only_for_dead_sessions_with_a_delegation_there() {
         log.sessions[0],
         vec![log.make(used, "c", FileKind::Directory)],
     );
+    let covered = log.make(inos[0], "file", FileKind::File);
     log.run(Op::Hold(v1::Hold {
         session,
         inos,
@@ -306,6 +355,7 @@ async fn work_on_a_tree_waits_only_for_dead_sessions_with_a_delegation_there() {
     for (below, awaited) in [
         (1, vec![session]),
         (used, vec![session]),
+        (covered, vec![session]),
         (unrelated, vec![]),
     ] {
         let ask = v1::StoreAll {
