@@ -238,6 +238,10 @@ impl Shared {
             return Ok((Head::Plain, stored));
         }
         self.mixed.store(true, Ordering::Relaxed);
+        if likely_plain && wanted.start > 0 {
+            // The guess looked for these pages in the wrong place, so its errors mean nothing.
+            stored.retain(|(page, found)| *page == 0 || found.is_ok());
+        }
         if !stored.iter().any(|(page, _)| *page == 0) {
             stored.extend(self.front_pages(segment, frame, 1).await);
         }

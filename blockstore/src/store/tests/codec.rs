@@ -676,3 +676,21 @@ async fn frames_that_compaction_moved_are_decrypted_where_they_lie_now() {
         assert_eq!(read.unwrap(), *data);
     }
 }
+
+#[tokio::test]
+async fn a_store_that_expects_plain_frames_reads_from_the_middle_of_a_compressed_one() {
+    let (rig, data) = (Rig::new(1, Rates::default()), prose(16 * PAGE_BYTES, 1));
+    let encoder = FrameEncoder {
+        compression: Compression::Zstd,
+        key: None,
+    };
+    let writer = over(&rig, &encoder, bare());
+    let mut builder = writer.builder(SegmentId(1));
+    let frame = builder.add_frame(vec![data.clone()]).unwrap();
+    writer.put(builder.finish()).await.unwrap();
+    for from in (PAGE_BYTES..data.len()).step_by(PAGE_BYTES) {
+        let reader = over(&rig, &FrameEncoder::default(), bare());
+        let read = reader.read(range(1, frame, from, data.len() - from)).await;
+        assert!(read.unwrap() == data[from..], "from {from}");
+    }
+}
