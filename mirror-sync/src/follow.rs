@@ -368,7 +368,7 @@ impl Follower {
         }
         let cluster = self.source.status().await?.cluster_id;
         if cluster == mirror.source_cluster {
-            return Ok(());
+            return self.record_address(local, mirror).await;
         }
         let recorded = self
             .resolved

@@ -54,6 +54,44 @@ impl Follower {
         Ok(())
     }
 
+    /// Records where the flags or the first meta store now say that the same source is. Promotions
+    /// and `destroy` ask it at that address, and must not take a cluster that has moved for dead.
+    pub(crate) async fn record_address(
+        &self,
+        local: &v1::Volume,
+        mirror: &v1::MirrorOf,
+    ) -> Result<(), Failed> {
+        let has_moved = self.resolved.source.is_none() && mirror.source != self.names.url;
+        // A load records the address itself.
+        if !has_moved || mirror.loading != 0 || !self.target.may_record().await {
+            return Ok(());
+        }
+        let (at, _) = self.head(VolumeId(local.id))?;
+        // Without `storage`, the buckets stay as they are.
+        let begin = v1::MirrorLoadBegin {
+            volume: local.id,
+            name: local.name.clone(),
+            settings: local.settings,
+            fence: local.fence.clone(),
+            mirror: Some(v1::MirrorOf {
+                source: self.names.url.clone(),
+                ..mirror.clone()
+            }),
+            ..Default::default()
+        };
+        let switch = Op::MirrorSwitch(v1::MirrorSwitch {
+            begin: Some(begin),
+            at: Some(at.into()),
+        });
+        record::apply(self.target.as_ref(), switch).await?;
+        tracing::info!(
+            volume = self.names.local,
+            source = self.names.url,
+            "the source has a new address"
+        );
+        Ok(())
+    }
+
     /// A mirror reads from one source bucket only. Leaving the old one while the new source still
     /// copies from it would make files unreadable here.
     async fn expect_filled(

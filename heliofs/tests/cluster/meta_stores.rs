@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::support::cluster::HELIOFS;
-use crate::support::mirror::{catch_up, mirror_of, with_volume_id_1};
+use crate::support::mirror::{catch_up, mirror_of, wait_for_status, with_volume_id_1};
 use crate::support::odd_s3::{Habit, OddS3};
 use crate::support::token::{keep, token};
 use crate::support::{Cluster, Mount, Process, Proxy, Ran, free_ports, noise, wait_for};
@@ -297,4 +297,11 @@ fn running_mounts_and_mirrors_follow_a_store_to_its_new_address() {
     store(&mount, "after").unwrap();
     catch_up(&first, &mirror, "far");
     mount.unmount();
+    let status = wait_for_status(&mirror, "far", "the new address", |it| {
+        it["source"] == second.url() && it["doing"] == "following"
+    });
+    assert_eq!(status["loads"], 1);
+    mirror
+        .run(&["mirror", "promote", &mirror.volume_url("far")])
+        .success();
 }
