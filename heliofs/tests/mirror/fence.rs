@@ -299,7 +299,7 @@ fn a_planned_promotion_hands_the_marker_over_at_once() {
         &fence,
     ];
     let taken = other.run_with(&all, |command| s3.keys(command));
-    assert!(taken.err.contains("has already taken over"), "{taken:?}");
+    taken.failure(1, "the marker of another volume");
     let mirror = mirror_of(&source, &source.url(), 1, &[]);
     catch_up(&source, &mirror, "fenced");
     let here = source.mount("fenced");

@@ -76,7 +76,25 @@ enum Found {
     Marker(Marker, Version),
 }
 
-async fn look(register: &Register, volume: u32) -> Result<Found, TakeError> {
+impl Found {
+    /// Fails if it belongs to another volume.
+    fn of_volume(self, register: &Register, volume: u32) -> Result<Self, TakeError> {
+        match &self {
+            Self::Marker(marker, _) | Self::GivenUp(marker, _) if marker.volume != volume => {
+                Err(TakeError::Foreign {
+                    key: register.key().to_owned(),
+                    why: format!(
+                        "it is the marker of another volume, with id {}",
+                        marker.volume
+                    ),
+                })
+            }
+            _ => Ok(self),
+        }
+    }
+}
+
+async fn read(register: &Register) -> Result<Found, TakeError> {
     let Some((bytes, version)) = register.read().await? else {
         return Ok(Found::Nothing);
     };
@@ -84,18 +102,14 @@ async fn look(register: &Register, volume: u32) -> Result<Found, TakeError> {
         key: register.key().to_owned(),
         why,
     };
-    let stored = Marker::decode(&bytes).map_err(foreign)?;
-    let (Stored::Marker(marker) | Stored::GivenUp(marker)) = &stored;
-    if marker.volume != volume {
-        return Err(foreign(format!(
-            "it is the marker of another volume, with id {}",
-            marker.volume
-        )));
-    }
-    Ok(match stored {
+    Ok(match Marker::decode(&bytes).map_err(foreign)? {
         Stored::Marker(marker) => Found::Marker(marker, version),
         Stored::GivenUp(last) => Found::GivenUp(last, version),
     })
+}
+
+async fn look(register: &Register, volume: u32) -> Result<Found, TakeError> {
+    read(register).await?.of_volume(register, volume)
 }
 
 /// Whom the marker names, and at which epoch; `None`: nobody has made one, or it was given up.
@@ -197,7 +211,12 @@ pub async fn claim(
     let mut unknown = 0;
     loop {
         let marker = Marker::new(me, url, lease);
-        let over = match look(register, me.volume).await? {
+        let found = match read(register).await? {
+            // It records no takeover, so a later volume of the same name may replace it.
+            Found::GivenUp(last, version) if last.epoch == 0 => Found::GivenUp(last, version),
+            other => other.of_volume(register, me.volume)?,
+        };
+        let over = match found {
             Found::Nothing => None,
             Found::GivenUp(last, _) if superseded(me, &last) => {
                 return Err(TakeError::TakenBy(last));
@@ -343,6 +362,23 @@ mod tests {
         assert!(matches!(claimed, Err(TakeError::TakenBy(_))), "{claimed:?}");
         let ended = give_up(&register, me(1, 0)).await;
         assert!(matches!(ended, Err(TakeError::TakenBy(_))), "{ended:?}");
+    }
+
+    #[tokio::test]
+    async fn a_namesake_gets_only_a_marker_that_was_given_up_without_a_takeover() {
+        for epoch in [0, 1] {
+            let register = register(&format!("namesake-{epoch}"));
+            let namesake = Me {
+                volume: 2,
+                ..me(2, 0)
+            };
+            claim(&register, me(1, epoch), "", LEASE).await.unwrap();
+            let early = claim(&register, namesake, "", LEASE).await;
+            assert!(matches!(early, Err(TakeError::Foreign { .. })), "{early:?}");
+            give_up(&register, me(1, epoch)).await.unwrap();
+            let late = claim(&register, namesake, "", LEASE).await;
+            assert_eq!(late.is_ok(), epoch == 0, "{late:?}");
+        }
     }
 
     #[tokio::test]
