@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::{Bucket, SegmentStore, StoreOptions};
-use heliofs_proto::v1::{StorageConfig, Volume, Welcome};
+use heliofs_proto::v1::{MirrorState, StorageConfig, Volume, Welcome};
 use heliofs_vfs::fs::location::origin;
 use meta_client::regions::RegionSet;
 use meta_client::{Cluster, Region};
@@ -100,9 +100,14 @@ impl Mirror {
     async fn look_up(&self, welcome: &Welcome) -> Result<Option<StorageConfig>> {
         let target = self.target.clone().located().await;
         let volume = target.cluster.get_volume(&target.volume).await?;
+        let is_mirror = shares_history(&volume);
         let Some(replica) = replica_of(volume, welcome)? else {
             return Ok(None);
         };
+        if !is_mirror {
+            *self.replica.lock() = None;
+            return Err(Error::new("that cluster does not follow the source"));
+        }
         let (replica, _) = self.access.apply(replica, None)?;
         let is_checked = self.replica.lock().as_ref() == Some(&replica);
         if !is_checked {
@@ -124,6 +129,13 @@ impl Mirror {
             *logged = why.to_owned();
         }
     }
+}
+
+/// Two histories of one epoch give the same names to different segments, and the pages of both
+/// pass verification. A mirror that has diverged or accepts writes may have such a history.
+fn shares_history(volume: &Volume) -> bool {
+    let mirror = volume.mirror.as_ref();
+    mirror.is_some_and(|it| it.sealed || it.state() == MirrorState::Following)
 }
 
 /// The bucket of the mirror's `volume`, unless the session of `welcome` uses it anyway.
@@ -212,7 +224,27 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
+    use heliofs_proto::v1::MirrorOf;
+
     use super::*;
+
+    #[test]
+    fn a_region_that_may_have_another_history_is_not_read() {
+        let is_read = |state: MirrorState, sealed| {
+            shares_history(&Volume {
+                mirror: Some(MirrorOf {
+                    state: state.into(),
+                    sealed,
+                    ..MirrorOf::default()
+                }),
+                ..Volume::default()
+            })
+        };
+        assert!(is_read(MirrorState::Following, false));
+        assert!(is_read(MirrorState::Stopped, true));
+        assert!(!is_read(MirrorState::Stopped, false));
+        assert!(!shares_history(&Volume::default()));
+    }
 
     #[test]
     fn only_another_bucket_of_the_same_volume_is_a_replica() {
