@@ -87,6 +87,12 @@ impl<'a> Piece<'a> {
         *self.state.as_ref().ok()?
     }
 
+    /// Whether another round may help. The check of an outdated mount downloads what it misses.
+    fn is_unsettled(&self) -> bool {
+        let is_missing = self.warmed().is_some_and(|it| it.missing_bytes > 0);
+        self.has_moved || is_missing && self.file.mount.is_outdated
+    }
+
     fn apply(&mut self, action: Action, tier: Tier) {
         let (file, before) = (self.file, self.warmed());
         self.state = file
@@ -107,7 +113,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
         if options.check || options.evict || options.proxies {
             return Err(Failure::new(why).hint("run `heliofs upgrade` on it, or mount it again"));
         }
-        eprintln!("warning: {why}, so its files are only read");
+        eprintln!("warning: {why}, so its files are checked by reading them again");
     }
     let mut pieces: Vec<Piece<'_>> = files.iter().flat_map(Piece::all_of).collect();
     if options.evict {
@@ -120,15 +126,12 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
             pass(due, Action::Fill, options, json);
             // Later files may have evicted earlier ones.
             pass(pieces.iter_mut(), Action::Check, options, json);
-            if !pieces.iter().any(|it| it.has_moved) {
+            if !pieces.iter().any(Piece::is_unsettled) {
                 break;
             }
         }
     }
-    let mut report = Report::of(&pieces);
-    if outdated.is_some() {
-        report.missing_bytes = None;
-    }
+    let report = Report::of(&pieces);
     report.print(options, json)?;
     report.outcome(options)
 }
@@ -167,8 +170,7 @@ fn pass<'a, 'f: 'a>(
 struct Report {
     files: usize,
     bytes: u64,
-    /// `None` if a mount cannot tell.
-    missing_bytes: Option<u64>,
+    missing_bytes: u64,
     /// The files that are not completely cached.
     incomplete: Vec<String>,
     failed: Vec<String>,
@@ -176,7 +178,7 @@ struct Report {
 
 impl Report {
     fn of(pieces: &[Piece<'_>]) -> Self {
-        let (mut report, mut missing_bytes) = (Self::default(), 0);
+        let mut report = Self::default();
         for pieces in pieces.chunk_by(|_, next| next.bytes.start > 0) {
             let file = pieces[0].file;
             if let Some(error) = pieces.iter().find_map(|it| it.state.as_ref().err()) {
@@ -192,9 +194,8 @@ impl Report {
             }
             report.files += 1;
             report.bytes += file.length;
-            missing_bytes += missing;
+            report.missing_bytes += missing;
         }
-        report.missing_bytes = Some(missing_bytes);
         report
     }
 
@@ -203,17 +204,15 @@ impl Report {
             return output::print_json(&json!(self));
         }
         let (files, bytes) = (self.files, show_size(self.bytes));
-        match self.missing_bytes {
-            _ if options.evict => output::line(format_args!("evicted {files} files with {bytes}"))?,
-            None => output::line(format_args!("read {files} files with {bytes}"))?,
-            Some(missing) => {
-                let cached = show_size(self.bytes.saturating_sub(missing));
-                output::line(format_args!(
-                    "{cached} of {bytes} in {files} files are cached"
-                ))?;
-                for path in self.incomplete.iter().take(SHOWN) {
-                    output::line(format_args!("{path}: not completely cached"))?;
-                }
+        if options.evict {
+            output::line(format_args!("evicted {files} files with {bytes}"))?;
+        } else {
+            let cached = show_size(self.bytes.saturating_sub(self.missing_bytes));
+            output::line(format_args!(
+                "{cached} of {bytes} in {files} files are cached"
+            ))?;
+            for path in self.incomplete.iter().take(SHOWN) {
+                output::line(format_args!("{path}: not completely cached"))?;
             }
         }
         self.failed.iter().take(SHOWN).try_for_each(output::line)

@@ -3,8 +3,13 @@
 use crate::support;
 
 use std::fs;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::{UnixListener, UnixStream};
 
-use support::{Cluster, Mount, S3, noise};
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+use support::{Cluster, Mount, Proxy, S3, noise};
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -101,6 +106,82 @@ fn a_warm_up_succeeds_only_if_the_disk_cache_has_all_of_the_data() {
         let small = Mount::of(&cluster, "warm", &["--cache-size", size]);
         warmup(&small, &[]).failure(1, "not completely cached");
     }
+}
+
+/// A cluster with the volume `warm`, and the content of its only file, `data`.
+fn with_data(bytes: usize) -> (Cluster, bytes::Bytes) {
+    let (cluster, data) = (Cluster::with_dirs(1, |_, _| None, &[]), noise(bytes, 1));
+    cluster.format_file("warm", &[]);
+    let writer = cluster.mount("warm");
+    fs::write(writer.join("data"), &data).unwrap();
+    writer.unmount();
+    (cluster, data)
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_proxy_group_is_filled_checked_and_emptied_through_a_mount() {
+    let (cluster, data) = with_data(12 << 20);
+    let proxies =
+        ["one", "two"].map(|it| Proxy::of(&cluster, "warm", &cluster.directory.join(it), &[]));
+    let group = proxies.each_ref().map(|it| it.address.as_str()).join(",");
+    let flags = ["--proxy-group", &group, "--cache-size", "0", "--no-bgjob"];
+    let mount = Mount::of(&cluster, "warm", &flags);
+    let warmup =
+        |flag: &str| cluster.run(&["warmup", "--proxies", flag, mount.path.to_str().unwrap()]);
+    warmup("--check").failure(1, "not completely cached");
+    assert_eq!(warmup("--json").success().json()["missing_bytes"], 0);
+
+    let [bucket, away] = ["bucket/warm", "away"].map(|it| cluster.directory.join(it));
+    fs::rename(&bucket, &away).unwrap();
+    warmup("--check").success();
+    assert!(fs::read(mount.join("data")).unwrap() == data);
+    warmup("--evict").success();
+    warmup("--check").failure(1, "not completely cached");
+}
+
+/// Makes the mount hang up on requests that contain one of `unknown`, as earlier releases do.
+fn pretend_outdated(mount: &Mount, unknown: &'static [&'static str]) {
+    let socket = format!("/run/heliofs/{}.sock", mount.process.pid());
+    // The descriptor keeps the socket reachable without its name.
+    let real = support::wait_for("the socket", std::time::Duration::from_secs(60), || {
+        open(
+            socket.as_str(),
+            OFlag::O_PATH | OFlag::O_CLOEXEC,
+            Mode::empty(),
+        )
+        .ok()
+    });
+    fs::remove_file(&socket).unwrap();
+    let listener = UnixListener::bind(&socket).unwrap();
+    std::thread::spawn(move || {
+        for client in listener.incoming() {
+            let (mut client, mut line) = (client.unwrap(), String::new());
+            BufReader::new(&client).read_line(&mut line).unwrap();
+            if !unknown.iter().any(|it| line.contains(it)) {
+                let path = format!("/proc/self/fd/{}", real.as_raw_fd());
+                let mut mount = UnixStream::connect(path).unwrap();
+                mount.write_all(line.as_bytes()).unwrap();
+                io::copy(&mut mount, &mut client).unwrap();
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_of_an_earlier_release_is_checked_by_reading_again() {
+    let (cluster, _) = with_data(96 << 20);
+    let warmup = |flags: &[&str], unknown: &'static [&'static str]| {
+        let mount = Mount::of(&cluster, "warm", flags);
+        pretend_outdated(&mount, unknown);
+        cluster.run(&["warmup", mount.path.to_str().unwrap()])
+    };
+    let fitting = warmup(&[], &["warm"]).success();
+    assert!(fitting.err.contains("reading them again"), "{fitting:?}");
+    let small = ["--cache-size", "0", "--buffer-size", "64M"];
+    warmup(&small, &["warm"]).failure(1, "not completely cached");
+    warmup(&[], &["warm", "counts"]).failure(1, "cannot confirm");
 }
 
 #[test]

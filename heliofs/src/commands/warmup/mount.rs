@@ -16,10 +16,13 @@ use crate::target::mounts::MountNote;
 /// Bytes per read through a mount of an earlier release: a segment's worth.
 const READ_BYTES: usize = 4 << 20;
 
+/// Counts the pages that a mount did not find in its caches.
+const MISSES: &str = "heliofs_blockstore_miss_pages_total";
+
 pub(super) struct Mount {
     pub(super) note: MountNote,
     device: u64,
-    /// It is of a release whose cache can only be filled by reading, and cannot be checked.
+    /// It is of a release whose cache can only be filled and checked by reading.
     pub(super) is_outdated: bool,
 }
 
@@ -46,7 +49,7 @@ impl Mount {
         })
     }
 
-    /// Applies `action` to `bytes` of a file. Returns `None` if the mount is outdated.
+    /// Applies `action` to `bytes` of a file. Filling an outdated mount has no result.
     pub(super) fn apply(
         &self,
         path: &Path,
@@ -55,19 +58,13 @@ impl Mount {
         tier: Tier,
     ) -> io::Result<Option<Warmed>> {
         // Opening it makes another mount flush what it has written and closed.
-        let mut file = File::open(path)?;
+        let file = File::open(path)?;
         if self.is_outdated {
-            if action == Action::Fill {
-                // Otherwise the kernel would serve the read, and the mount would see nothing.
-                drop_kernel_pages(&file, &bytes)?;
-                file.seek(SeekFrom::Start(bytes.start))?;
-                let part = file.take(bytes.end - bytes.start);
-                io::copy(
-                    &mut BufReader::with_capacity(READ_BYTES, part),
-                    &mut io::sink(),
-                )?;
-            }
-            return Ok(None);
+            return match action {
+                Action::Fill => read(&file, &bytes).map(|()| None),
+                Action::Check => self.check_by_reading(&file, &bytes).map(Some),
+                Action::Evict => Err(io::ErrorKind::Unsupported.into()),
+            };
         }
         let stat = file.metadata()?;
         if stat.dev() != self.device {
@@ -86,6 +83,45 @@ impl Mount {
         let warmed = warmed.ok_or_else(|| io::Error::other("the mount sent no result"))?;
         warmed.map(Some).map_err(io::Error::other)
     }
+
+    /// Downloads for other readers count too, so this may report too much as missing.
+    fn check_by_reading(&self, file: &File, bytes: &Range<u64>) -> io::Result<Warmed> {
+        let before = self.misses()?;
+        read(file, bytes)?;
+        let is_cached = self.misses()? == before;
+        Ok(Warmed {
+            missing_bytes: if is_cached {
+                0
+            } else {
+                bytes.end - bytes.start
+            },
+            placement: 0,
+        })
+    }
+
+    /// The samples of [`MISSES`].
+    fn misses(&self) -> io::Result<String> {
+        let counts = match ask(&self.note, Question::Counts) {
+            Err(error) if control::is_no_answer(&error) || control::takes_none(&error) => None,
+            answer => answer?.counts,
+        };
+        let lines = counts.as_deref().unwrap_or_default().lines();
+        let samples: String = lines.filter(|it| it.starts_with(MISSES)).collect();
+        if samples.is_empty() {
+            return Err(io::Error::other(
+                "it was read, but the mount cannot confirm that it is cached until you mount again",
+            ));
+        }
+        Ok(samples)
+    }
+}
+
+fn read(mut file: &File, bytes: &Range<u64>) -> io::Result<()> {
+    // Otherwise the kernel would serve the read, and the mount would see nothing.
+    drop_kernel_pages(file, bytes)?;
+    file.seek(SeekFrom::Start(bytes.start))?;
+    let mut part = BufReader::with_capacity(READ_BYTES, file.take(bytes.end - bytes.start));
+    io::copy(&mut part, &mut io::sink()).map(drop)
 }
 
 /// A worker that hands the mount over closes its connections, so its successor is asked too.
