@@ -205,11 +205,7 @@ fn no_token_is_made_before_all_nodes_know_tokens() {
 
 #[test]
 fn the_token_of_a_destroyed_volume_does_not_open_one_that_is_loaded_under_its_id() {
-    let [here, mut there] = [VOLUME, "music"].map(|volume| {
-        let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-        cluster.format_file(volume, &[]);
-        cluster
-    });
+    let [here, mut there] = [VOLUME, "music"].map(|it| support::mirror::with_volume_id_1(1, it));
     let old = token(&here, "old", &[VOLUME]);
     let dump = format!("{}/dump.json", here.directory.display());
     there

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::health::tls_flags;
-use crate::support::mirror::{catch_up, mirror_of, wait_for_status, with_volume_id_1};
+use crate::support::mirror::{
+    catch_up, give_bucket, mirror_of, wait_complete, wait_for_status, with_volume_id_1,
+};
 use crate::support::token::{keep, token};
 use crate::support::{Cluster, Load, Mount, Relay, noise, scratch, wait_for};
 
@@ -159,6 +161,68 @@ fn three_independent_regions_mirror_each_other_and_write_through_a_partition() {
     assert_eq!(promoted.as_array().unwrap().len(), 2, "{promoted}");
     north.wait_follows("west", &east);
     east.wait_follows("north", &north);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn workers_fill_a_replica_of_each_source_and_mounts_read_it_with_another_ca() {
+    let keys = scratch();
+    let [west, north, mut east] =
+        ["west", "north", "east"].map(|it| Region::start(it, keys.path()));
+    let flags = [&west, &north].map(Region::flags_of_mirrors);
+    restart_with(&mut east.cluster, flags.as_flattened());
+    let (near, config) = (&east.cluster, keys.path().join("config"));
+    for (source, seed) in [(&west, 1), (&north, 2)] {
+        let (name, far, data) = (source.name, &source.cluster, noise(2 << 20, seed));
+        let writer = source.mount(name);
+        fs::write(writer.join("file"), &data).unwrap();
+        writer.unmount();
+        catch_up(far, near, name);
+        give_bucket(near, name, &keys.path().join("replica"), &[]).success();
+        let (url, local) = (near.volume_url(name), token(near, name, &[name]));
+        let access = ["--token-file", text(&local), "--tls-ca", &east.ca];
+        near.run_with(&["mirror", "worker", &url, "--once"], |worker| {
+            worker.args(access);
+        })
+        .success();
+        wait_complete(far, near, name);
+
+        near.run_with(&["auth", name, "--meta", &url], |auth| {
+            auth.env("XDG_CONFIG_HOME", &config).args(access);
+        })
+        .success();
+        for entry in fs::read_dir(far.directory.join("bucket").join(name)).unwrap() {
+            let entry = entry.unwrap();
+            if entry.file_name().len() == 2 {
+                fs::remove_dir_all(entry.path()).unwrap();
+            }
+        }
+        let environment = format!("XDG_CONFIG_HOME={}", text(&config));
+        let flags = ["--tls-ca", &source.ca, "--read-from", name, "--no-bgjob"];
+        let reader = Mount::wrapped(&["env", &environment], far, name, &flags);
+        assert!(fs::read(reader.join("file")).unwrap() == data);
+        reader.unmount();
+    }
+}
+
+#[test]
+fn a_mirror_takes_the_namesake_in_a_rebuilt_source_only_after_it_was_destroyed() {
+    let mut source = cluster(&[]);
+    source.format_file("data", &[]);
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, "data");
+    source.wipe();
+    fs::remove_dir_all(source.directory.join("bucket")).unwrap();
+    source.format_file("data", &[]);
+    wait_for_status(&mirror, "data", "the advice", |it| {
+        it["detail"].to_string().contains("heliofs destroy")
+    });
+
+    let url = mirror.volume_url("data");
+    mirror.run(&["destroy", &url, "--yes"]).success();
+    mirror.run(&["mirror", "reload", &url]).success();
+    catch_up(&source, &mirror, "data");
+    assert_eq!(mirror.volume("data")["id"], source.volume("data")["id"]);
 }
 
 #[test]

@@ -23,6 +23,7 @@ pub fn mirror_of(source: &Cluster, url: &str, nodes: usize, flags: &[&str]) -> C
 pub fn with_volume_id_1(nodes: usize, volume: &str) -> Cluster {
     let mut cluster = Cluster::with_dirs(nodes, |_, _| None, &["--keep-core-level"]);
     cluster.format_file(volume, &[]);
+    let kept = cluster.volume(volume)["core_level"].clone();
     cluster.flags.clear();
     for node in 0..nodes {
         cluster.stop_node(node);
@@ -30,7 +31,7 @@ pub fn with_volume_id_1(nodes: usize, volume: &str) -> Cluster {
     }
     cluster.leader();
     wait_for("the upgrade", Duration::from_secs(60), || {
-        (cluster.volume(volume)["core_level"] == meta_core::limits::CORE_LEVEL_MAX).then_some(())
+        (cluster.volume(volume)["core_level"] != kept).then_some(())
     });
     assert_eq!(cluster.volume(volume)["id"], 1);
     cluster
