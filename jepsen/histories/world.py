@@ -23,9 +23,7 @@ class Inconclusive(Exception):
 
 
 class World:
-    def __init__(
-        self, lab: "subprocess.Popen[bytes]", directory: Path, log: TextIO
-    ) -> None:
+    def __init__(self, lab: "subprocess.Popen[bytes]", directory: Path, log: TextIO) -> None:
         self._lab, self._directory, self._log = lab, directory, log
         self._began = time.monotonic()
         # The commands that may have changed something, which therefore reproduce the history.
@@ -64,9 +62,7 @@ class World:
 
     def observe(self, model: Model) -> Observation:
         visits = {
-            name: self._visit(model, name)
-            for name, site in model.sites.items()
-            if site.serves
+            name: self._visit(model, name) for name, site in model.sites.items() if site.serves
         }
         unreplicated = tuple(
             volume
@@ -77,15 +73,11 @@ class World:
         if model.bucket_is_down or model.destroyed:
             return Observation(visits, backed_up=False, unreplicated=unreplicated)
         writers = [
-            name
-            for name, it in visits.items()
-            if it.writable and model.owner in (name, None)
+            name for name, it in visits.items() if it.writable and model.owner in (name, None)
         ]
         backed_up = bool(writers) and self._record(f"backed_up {writers[0]}").ok
         readable = backed_up or model.backup.current
-        return Observation(
-            visits, self._moments(model) if readable else {}, backed_up, unreplicated
-        )
+        return Observation(visits, self._moments(model) if readable else {}, backed_up, unreplicated)
 
     def buckets(self, site: str) -> tuple[str, str | None]:
         """The volume's bucket and the backup's separate one, as an operator would note them."""
@@ -98,9 +90,7 @@ class World:
         try:
             volumes = json.loads(status.output)["volumes"]
         except ValueError as error:
-            raise Inconclusive(
-                f"{name} does not respond to `status`; see {name}.log"
-            ) from error
+            raise Inconclusive(f"{name} does not respond to `status`; see {name}.log") from error
         output = self._record(f"visit {name}").output
         revoked = sorted(model.sites[name].disk.revoked)
         return Visit(
@@ -108,29 +98,24 @@ class World:
             writable="writable" in output.splitlines(),
             healthy=status.ok,
             fenced=any(volume["fence_store"] for volume in volumes),
-            accepted_tokens=frozenset(
-                it for it in revoked if self._run(f"accepts {name} {it}").ok
-            ),
+            accepted_tokens=frozenset(it for it in revoked if self._run(f"accepts {name} {it}").ok),
         )
 
     def _moments(self, model: Model) -> dict[str, Tree | None]:
         marks = set(model.backup.promised)
         if marks != set(model.backup.marks):
             listing = self._run(
-                f"heliofs backup list {shell.backup(model)} --json 2>/dev/null",
-                quiet=True,
+                f"heliofs backup list {shell.backup(model)} --json 2>/dev/null", quiet=True
             )
             if listing.ok:
-                marks |= {
-                    it["name"] for it in json.loads(listing.output)["marks"]
-                } & set(model.backup.marks)
+                marks |= {it["name"] for it in json.loads(listing.output)["marks"]} & set(
+                    model.backup.marks
+                )
         # Mounting the past is the most expensive check, so names and times take turns.
         moments = [f"@{it}" if model.number % 2 else it for it in sorted(marks)]
         if not model.running_owner:
             moments.append("latest")
-        return {
-            it: parse_tree(self._run(shell.past(model, it)).output) for it in moments
-        }
+        return {it: parse_tree(self._run(shell.past(model, it)).output) for it in moments}
 
     def _json(self, command: str) -> Any:
         output = self._run(f"{command} --json 2>/dev/null", quiet=True).output
@@ -152,20 +137,14 @@ class World:
     def _run(self, command: str, quiet: bool = False) -> Outcome:
         """Every function of the lab has a time limit, so this needs none."""
         assert self._lab.stdin and self._lab.stdout
-        print(
-            f"[{time.monotonic() - self._began:.1f} s] {command}",
-            file=self._log,
-            flush=True,
-        )
+        print(f"[{time.monotonic() - self._began:.1f} s] {command}", file=self._log, flush=True)
         try:
             self._lab.stdin.write(f"{{ {command}; }} >output 2>&1; echo $?\n".encode())
             status = int(self._lab.stdout.readline())
         except (BrokenPipeError, ValueError) as error:
             raise Inconclusive("the lab has ended; see history.log") from error
         output = (self._directory / "output").read_text(errors="replace")
-        self._log.write(
-            ("" if quiet else output) + (f"(status {status})\n" if status else "")
-        )
+        self._log.write(("" if quiet else output) + (f"(status {status})\n" if status else ""))
         if status >= ABNORMAL and command.startswith("try heliofs"):
             raise Inconclusive(f"`{command}` crashed or timed out: {output.strip()}")
         return Outcome(status == 0, output)
@@ -178,11 +157,7 @@ def open_world(program: Path, directory: Path) -> Iterator[World]:
     with (
         (directory / "history.log").open("a") as log,
         subprocess.Popen(
-            command,
-            bufsize=0,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=log,
+            command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
         ) as lab,
     ):
         yield World(lab, directory, log)
