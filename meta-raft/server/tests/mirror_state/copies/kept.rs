@@ -202,21 +202,65 @@ fn each_part_of_a_skipped_move_is_paired_with_its_own_place() {
     let mut world = written(CORE_LEVEL_SMALL_DATA);
     write(&mut world, OFFSET + 3, b"abc");
     world.catch_up();
-    let segment = SegmentId(move_data(&mut world));
+    let segment = move_data(&mut world);
+    expect_pairs(&world, segment, &[("012", 0), ("abc", 3), ("6789", 6)]);
+}
+
+/// Checks which bytes a reload would keep, and for which offsets in the frame.
+fn expect_pairs(world: &World, segment: u64, expected: &[(&'static str, u32)]) {
     let (mirror, source) = (&world.mirror.state, &world.source.region.state);
     let pairs = mirror
         .snapshot_view(|old| source.snapshot_view(|new| query::moved_inline(old, new, VOLUME)));
     let pairs = pairs.unwrap().into_iter();
     let found: Vec<_> = pairs.map(|(old, new)| (old.data, new.data)).collect();
-    let expected = [("012", 0), ("abc", 3), ("6789", 6)].map(|(text, frame_offset)| {
+    let expected = expected.iter().map(|&(text, frame_offset)| {
         let place = ExtentData::Segment {
-            segment,
+            segment: SegmentId(segment),
             frame: 0,
             frame_offset,
         };
         (ExtentData::Inline(text.into()), place)
     });
-    assert_eq!(found, expected);
+    assert_eq!(found, expected.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_reload_keeps_the_data_of_a_file_whose_attributes_have_changed() {
+    let (mut world, segment) = moved(CORE_LEVEL_SMALL_DATA);
+    let chmod = v1::SetAttr {
+        ino: world.files[0],
+        mode: Some(0o400),
+        ..Default::default()
+    };
+    world.command(Op::SetAttr(chmod));
+    expect_pairs(&world, segment, &[("0123456789", 0)]);
+}
+
+#[test]
+fn a_reload_keeps_the_rest_of_an_overwritten_file_if_a_later_write_proves_the_history() {
+    let mut world = written(CORE_LEVEL_SMALL_DATA);
+    let other = world.command(create("other").op.unwrap()).attr.unwrap();
+    world.files.insert(0, other.ino);
+    write(&mut world, OFFSET, b"witness");
+    world.files.swap(0, 1);
+    world.catch_up();
+    let segment = move_data(&mut world);
+    write(&mut world, OFFSET + 3, b"abc");
+    expect_pairs(&world, segment, &[("012", 0), ("6789", 6)]);
+    world.truncate(1);
+    expect_pairs(&world, segment, &[]);
+}
+
+#[test]
+fn a_reload_keeps_nothing_from_positions_that_the_source_has_reused() {
+    let [mut world, mut rolled_back] = [CORE_LEVEL_SMALL_DATA; 2].map(written);
+    write(&mut world, OFFSET, b"abcdefghij");
+    world.catch_up();
+    rolled_back.time += 100;
+    write(&mut rolled_back, OFFSET, b"ABCDEFGHIJ");
+    let segment = move_data(&mut rolled_back);
+    world.source = rolled_back.source;
+    expect_pairs(&world, segment, &[]);
 }
 
 #[test]
