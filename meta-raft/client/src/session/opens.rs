@@ -251,9 +251,11 @@ impl Opens {
         open.count -= 1;
         if open.count == 0 {
             let (number, registered) = (open.number, open.registered);
+            // The reply to its create releases it.
+            let is_expected = open.is_expected;
             self.inodes.remove(&ino);
             let (untold, leased) = (self.untold.remove(&ino), self.leased.remove(&ino));
-            if untold.or(leased).is_some() && !registered && number == 0 {
+            if (is_expected || untold.or(leased).is_some()) && !registered && number == 0 {
                 return Need::Forget;
             }
             // If another registration is on its way, the server keeps that, and its answer finds no count and asks for another
@@ -319,7 +321,7 @@ mod tests {
         opens.expect(7);
         opens.expect(8);
         assert!(opens.registered().is_empty());
-        assert_eq!(opens.release(8), Need::Release(0));
+        assert_eq!(opens.release(8), Need::Forget);
         assert_eq!(
             (opens.made(7, 0), opens.made(8, 0)),
             (Need::Nothing, Need::Release(0))
