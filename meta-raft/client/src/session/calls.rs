@@ -13,6 +13,7 @@ use heliofs_proto::v1::response::Body as Answer;
 use tokio::time::timeout;
 
 use super::Session;
+use super::driver::wake;
 use super::opens::Ticket;
 use super::state::Wish;
 use crate::error::ClientError;
@@ -622,7 +623,16 @@ impl Session {
     ///
     /// Errors: `WouldBlock`, `Deadlock`, `Interrupted`, `SessionGone`; without `wait` also `Unavailable`. Held locks are
     /// re-asserted on reconnect.
+    ///
+    /// Under the file's write delegation, only an owner's last unlock has to wait for the leader.
     pub async fn lock(&self, lock: v1::Lock) -> Result<(), ClientError> {
+        if self.lease_valid() {
+            let mut state = self.shared().state.lock();
+            if state.unlock_early(&lock, Instant::now()) {
+                wake(state);
+                return Ok(());
+            }
+        }
         let (id, answer) = self.shared().submit_lock(lock)?;
         let guard = LockGuard {
             session: self,

@@ -8,6 +8,7 @@ mod demands;
 mod frames;
 mod leases;
 mod saving;
+mod unlocks;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
