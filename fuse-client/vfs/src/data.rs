@@ -76,7 +76,7 @@ impl Data {
             cx: cx.clone(),
             outbox: outbox.clone(),
             stager: Stager::new(cx, &storage, &inline, &reader),
-            reservations: Reservations::new(cx, outbox, &inline),
+            reservations: Reservations::new(cx, outbox, &inline, &backlog),
             mover: Mover::new(cx, &storage, &uploader),
             loss_log: LossLog::new(cx, &storage),
             storage,

@@ -16,6 +16,9 @@ use crate::inode::Inode;
 /// How long a small file waits for running uploads to raise the estimate before it is flushed.
 const SAMPLE_WAIT: Duration = Duration::from_millis(150);
 
+/// The least that is flushed early to free reserved space. Less would make many tiny objects.
+const EARLY_FLUSH_MIN: u64 = 1 << 20;
+
 /// See the module.
 pub(crate) struct Backlog {
     cx: Arc<Context>,
@@ -125,10 +128,36 @@ impl Backlog {
         !self.uploads_in_time(self.bytes() * 2)
     }
 
+    /// Notes that the cluster has granted `spare` bytes to a mount that `held` others.
+    pub(super) fn reserved(&self, held: u64, spare: u64) {
+        if drains_pool(held, spare, self.closed.load(Ordering::Relaxed)) {
+            self.hurry();
+        }
+    }
+
     /// Starts the flush of closed files. Returns whether any were closed since the last time.
     pub(super) fn hurry(&self) -> bool {
         self.is_urgent.store(true, Ordering::Relaxed);
         self.cx.coherence.budget.press();
         self.closed.swap(0, Ordering::Relaxed) > 0
+    }
+}
+
+/// Whether closed files should commit now. Their reservations count against what the cluster can
+/// spare, and without spare space every `close` waits for a reservation of its own.
+fn drains_pool(held: u64, spare: u64, closed: u64) -> bool {
+    spare < held && held.min(closed) >= EARLY_FLUSH_MIN
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn closed_files_commit_early_once_the_grants_shrink() {
+        assert!(drains_pool(17 << 20, 7 << 20, 17 << 20));
+        assert!(!drains_pool(3 << 20, 14 << 20, 3 << 20), "they still grow");
+        assert!(!drains_pool(17 << 20, 0, 4096), "the flush has just begun");
+        assert!(!drains_pool(4096, 0, 17 << 20), "others have the pool");
     }
 }

@@ -12,6 +12,7 @@ use heliofs_proto::limits::SCOPE_UNLIMITED;
 use heliofs_proto::v1::{self, SpaceLimits, command::Op};
 use meta_client::Session;
 
+use super::backlog::Backlog;
 use super::inline::InlinePolicy;
 use crate::context::Context;
 use crate::data::Data;
@@ -43,6 +44,7 @@ pub(crate) struct Reservations {
     cx: Arc<Context>,
     outbox: Arc<Outbox>,
     inline: Arc<InlinePolicy>,
+    backlog: Arc<Backlog>,
 }
 
 impl Reservations {
@@ -50,11 +52,13 @@ impl Reservations {
         cx: &Arc<Context>,
         outbox: &Arc<Outbox>,
         inline: &Arc<InlinePolicy>,
+        backlog: &Arc<Backlog>,
     ) -> Arc<Self> {
         Arc::new(Self {
             cx: cx.clone(),
             outbox: outbox.clone(),
             inline: inline.clone(),
+            backlog: backlog.clone(),
         })
     }
 
@@ -149,10 +153,12 @@ impl Reservations {
                 spare_bytes: SPARE_BYTES,
                 ..v1::Reserve::default()
             };
-            match self.send_reserve(session, self.in_use(session), op).await? {
+            let keep = self.in_use(session);
+            let held = keep.values().sum();
+            match self.send_reserve(session, keep, op).await? {
                 granted if granted.contended => return Ok(Outcome::Contended),
                 granted if granted.bytes < bytes => break,
-                _ => {}
+                granted => self.backlog.reserved(held, granted.bytes - bytes),
             }
         }
         Ok(Outcome::Denied)
