@@ -67,6 +67,52 @@ spec:
 YAML
 }
 
+# snapshot_kind KIND PLURAL SCOPE: a stand-in without a schema for a kind of the snapshot API.
+snapshot_kind() {
+    apply <<YAML
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: $2.snapshot.storage.k8s.io
+  annotations: {api-approved.kubernetes.io: "unapproved, for tests"}
+spec:
+  group: snapshot.storage.k8s.io
+  names: {kind: $1, plural: $2}
+  scope: $3
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      subresources: {status: {}}
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+YAML
+    eventually "the kind $1" kubectl get "$2"
+}
+
+# snapshot NAME CLAIM: a VolumeSnapshot, and the content that a snapshot controller would bind to it.
+snapshot() {
+    apply <<YAML
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshot
+metadata: {name: $1}
+spec: {source: {persistentVolumeClaimName: $2}}
+YAML
+    apply <<YAML
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotContent
+metadata:
+  name: $1
+  finalizers: [snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection]
+spec:
+  driver: csi.heliofs
+  deletionPolicy: Delete
+  source: {volumeHandle: $(field .spec.csi.volumeHandle pv "$(field .spec.volumeName pvc "$2")")}
+  volumeSnapshotRef: {namespace: default, name: $1, uid: $(field .metadata.uid volumesnapshot "$1")}
+YAML
+    kubectl patch volumesnapshot "$1" --subresource status --type merge \
+        -p "{\"status\": {\"boundVolumeSnapshotContentName\": \"$1\"}}" >/dev/null
+}
+
 # field JSONPATH ARGUMENT OF `kubectl get`…
 field() { kubectl get -o "jsonpath={$1}" "${@:2}"; }
 has() { [[ $(field "$2" "$1") == "$3" ]]; }

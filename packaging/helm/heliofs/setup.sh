@@ -21,9 +21,12 @@ else
     esac
 fi
 
-# The token has another name once it was rotated. The second command prints it, so only its errors are shown.
+# A changed token is registered beside the former one, which running mounts may still use.
+name=kubernetes
+if exists token $name; then name=kubernetes-$(date -u +%Y%m%d-%H%M%S); fi
+# The second command prints the token, so only its errors are shown.
 heliofs config "$META" "$VOLUME" --token-file /etc/heliofs/client-token >/dev/null 2>&1 ||
-    heliofs admin create token "$META" "$VOLUME" --name kubernetes --secret-file /etc/heliofs/client-token >/dev/null 2>/tmp/error ||
+    heliofs admin create token "$META" "$VOLUME" --name "$name" --secret-file /etc/heliofs/client-token >/dev/null 2>/tmp/error ||
     { grep '^error:\|^hint:' /tmp/error >&2; exit 1; }
 
 if [ -z "$PROXIES" ]; then
@@ -38,4 +41,10 @@ else
     fi
     exists volume-proxy-group "$VOLUME/kubernetes" ||
         heliofs admin create volume-proxy-group "$META" --volume "$VOLUME" --proxy-group kubernetes
+fi
+
+# Clients get the bucket's credentials from the cluster, so a changed Secret must be stored there.
+if [ -n "$BUCKET" ] && [ -n "${HELIOFS_SECRET_KEY-}" ]; then
+    (umask 077 && printf %s "$HELIOFS_SECRET_KEY" >/tmp/secret-key)
+    heliofs config "$META" "$VOLUME" --secret-key-file /tmp/secret-key >/dev/null
 fi

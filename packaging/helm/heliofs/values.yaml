@@ -9,6 +9,34 @@ image:
   pullSecrets: []
 
 clusterDomain: cluster.local
+# Listen on IPv6 as well as IPv4. Set it if the pods' first address is an IPv6 address.
+ipv6: false
+
+# These apply to all pods. You can add to them below meta, setup, proxy, gateway, mirror.worker,
+# csi.controller, csi.collector, csi.node and csi.mounter.
+podLabels: {}
+podAnnotations: {}
+extraEnv: []
+
+# These apply to all pods except the node plugins and the mounters, which are privileged and are
+# placed by the values below csi. The same key below a component replaces them.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# This replaces the default, which runs as user 65532. A pod needs an fsGroup to read its Secrets.
+podSecurityContext: {}
+# This replaces the containers' default, which has no capabilities and a read-only root.
+securityContext: {}
+
+# It needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  interval: ""
+  metricRelabelings: []
+
+# The Job that creates the volume and applies changed Secrets.
+setup: {}
 
 # The heliofs volume that stores all claims. The chart creates it once. Change its settings later
 # with `heliofs config`.
@@ -90,7 +118,7 @@ csi:
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: [{operator: Exists}]
   controller:
-    # Set this to false if you run the standard provisioner and resizer in `sidecars`.
+    # Set this to false if you run the standard provisioner, resizer and snapshotter in `sidecars`.
     watchClaims: true
     # More containers. The CSI socket is csi.sock in the pod's volume `socket`.
     sidecars: []
@@ -99,6 +127,14 @@ csi:
     resources:
       requests: {cpu: 10m, memory: 64Mi}
       limits: {memory: 512Mi}
+  # It frees the bucket space of deleted claims, also while no pod has a mount.
+  collector:
+    # The volumes of your own StorageClasses, as {name: VOLUME, secret: SECRET}. The Secret is in
+    # the release's namespace, and has the same keys as one for mounts.
+    otherVolumes: []
+    resources:
+      requests: {cpu: 10m, memory: 64Mi}
+      limits: {memory: 1Gi}
   node:
     resources:
       requests: {cpu: 10m, memory: 64Mi}
@@ -108,10 +144,13 @@ csi:
     image: ""
     # The directory on each node for the mounts' disk caches.
     cacheDir: /var/cache/heliofs
-    # The memory limit covers all mounts of a node. A mount that might exceed it is rejected.
+    # How much of the caches of ended mounts a node keeps for the next pods. 0Gi keeps nothing.
+    idleCacheSize: 10Gi
+    # The memory limit covers all mounts of a node with full buffers, and so decides how many claims
+    # the node accepts: 103 with these defaults. Only the request is reserved.
     resources:
       requests: {cpu: 100m, memory: 512Mi}
-      limits: {memory: 8Gi}
+      limits: {memory: 36Gi}
 
 storageClass:
   create: true
@@ -121,6 +160,13 @@ storageClass:
   directory: kubernetes
   reclaimPolicy: Delete
   mountOptions: []
+
+# It is created only if the Kubernetes cluster has the snapshot API.
+snapshotClass:
+  create: true
+  # The default is the name of the StorageClass.
+  name: ""
+  deletionPolicy: Delete
 
 proxy:
   # With 1 or more, mounts share their cache through a proxy group.

@@ -65,38 +65,9 @@ helio://{{ include "heliofs.addresses" (list . "meta" 7870) }}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end -}}
 
-{{- define "heliofs.pod" -}}
-# Their variables would start with HELIOFS_.
-enableServiceLinks: false
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets: {{ toJson . }}
-{{- end }}
-{{- end -}}
-
-{{- define "heliofs.unprivilegedPod" -}}
-{{ include "heliofs.pod" . }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-{{- end -}}
-
-{{- define "heliofs.unprivilegedContainer" -}}
-image: {{ include "heliofs.image" . | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
-{{- end -}}
-
-{{/* Mounting needs root, and bidirectional mount propagation needs a privileged container. */}}
-{{- define "heliofs.privilegedContainer" -}}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext: {privileged: true, runAsUser: 0, runAsGroup: 0, readOnlyRootFilesystem: true}
+{{/* The address to listen at. Takes (list ROOT PORT). */}}
+{{- define "heliofs.listen" -}}
+{{ if (first .).Values.ipv6 }}[::]{{ else }}0.0.0.0{{ end }}:{{ last . }}
 {{- end -}}
 
 {{/* Tells commands where the files of "heliofs.volumes" are. */}}

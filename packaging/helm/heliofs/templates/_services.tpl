@@ -2,16 +2,17 @@
 
 {{/*
 The setup Job registers the client token after it has prepared the volume. Without this wait, a new
-pod would crash until then, with growing pauses. Takes (list ROOT RESOURCES).
+pod would crash until then, with growing pauses. Takes (list (list ROOT COMPONENT) RESOURCES).
 */}}
 {{- define "heliofs.waitForSetup" -}}
-{{- $root := first . -}}
+{{- $root := first (first .) -}}
 - name: wait-for-setup
-  {{- include "heliofs.unprivilegedContainer" $root | nindent 2 }}
+  {{- include "heliofs.unprivilegedContainer" (first .) | nindent 2 }}
   command: [sh, -c, 'until heliofs config "$0" >/dev/null; do sleep 2; done']
   args: [{{ include "heliofs.volumeUrls" $root | quote }}]
   env:
     {{- include "heliofs.env" $root | nindent 4 }}
+    {{- include "heliofs.extraEnv" (first .) | nindent 4 }}
   resources: {{ toJson (last .) }}
   volumeMounts:
     {{- include "heliofs.volumeMounts" $root | nindent 4 }}

@@ -18,6 +18,9 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [get]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -52,23 +55,24 @@ spec:
       {{- include "heliofs.selector" $controller | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "heliofs.selector" $controller | nindent 8 }}
+      {{- include "heliofs.podMetadata" $controller | nindent 6 }}
     spec:
-      {{- include "heliofs.unprivilegedPod" . | nindent 6 }}
+      {{- include "heliofs.unprivilegedPod" $controller | nindent 6 }}
       serviceAccountName: {{ $account }}
       containers:
         - name: controller
-          {{- include "heliofs.unprivilegedContainer" . | nindent 10 }}
+          {{- include "heliofs.unprivilegedContainer" $controller | nindent 10 }}
           command: [heliofs, csi, controller]
           args:
             - --driver-name={{ .Values.csi.driverName }}
             - --socket=/csi/csi.sock
             - --credentials-dir=/etc/heliofs
-            - --health=0.0.0.0:9808
+            - --health={{ include "heliofs.listen" (list . 9808) }}
             {{- if .Values.csi.controller.watchClaims }}
             - --watch-claims
             {{- end }}
+          env:
+            {{- include "heliofs.extraEnv" $controller | nindent 12 }}
           ports: [{name: health, containerPort: 9808}]
           livenessProbe: {httpGet: {path: /metrics, port: health}, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /ready, port: health}, periodSeconds: 5}

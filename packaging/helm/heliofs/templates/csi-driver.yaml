@@ -13,6 +13,19 @@ spec:
   fsGroupPolicy: File
   # This gets changed Secrets to running mounts.
   requiresRepublish: true
+{{- with .Values.snapshotClass }}
+{{- if and .create ($.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1/VolumeSnapshotClass") }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: {{ .name | default $.Values.storageClass.name | quote }}
+  labels:
+    {{- include "heliofs.selector" (list $ "csi") | nindent 4 }}
+driver: {{ quote $.Values.csi.driverName }}
+deletionPolicy: {{ .deletionPolicy | default "Delete" }}
+{{- end }}
+{{- end }}
 {{- with .Values.storageClass }}
 {{- if .create }}
 ---

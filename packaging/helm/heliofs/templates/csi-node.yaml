@@ -11,18 +11,14 @@ spec:
       {{- include "heliofs.selector" (list . "node") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "heliofs.selector" (list . "node") | nindent 8 }}
+      {{- include "heliofs.podMetadata" (list . "node") | nindent 6 }}
     spec:
-      {{- include "heliofs.pod" . | nindent 6 }}
+      {{- include "heliofs.pod" (list . "node") | nindent 6 }}
       automountServiceAccountToken: false
-      priorityClassName: {{ quote $csi.priorityClassName }}
-      nodeSelector: {{ toJson $csi.nodeSelector }}
-      tolerations: {{ toJson $csi.tolerations }}
       containers:
         - name: node
           image: {{ include "heliofs.image" . | quote }}
-          {{- include "heliofs.privilegedContainer" . | nindent 10 }}
+          {{- include "heliofs.privilegedContainer" (list . "node") | nindent 10 }}
           command: [heliofs, csi, node]
           args:
             - --driver-name={{ $csi.driverName }}
@@ -30,10 +26,11 @@ spec:
             - --state-dir={{ $state }}
             - --registration-dir=/registration
             - --credentials-dir=/etc/heliofs
-            - --health=0.0.0.0:9808
+            - --health={{ include "heliofs.listen" (list . 9808) }}
             - {{ printf "--mount-options=%s" (join "," $csi.mountOptions) | quote }}
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- include "heliofs.extraEnv" (list . "node") | nindent 12 }}
           ports: [{name: health, containerPort: 9808}]
           livenessProbe: {httpGet: {path: /metrics, port: health}, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /ready, port: health}, periodSeconds: 5}
@@ -62,16 +59,13 @@ spec:
       {{- include "heliofs.selector" (list . "mounter") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "heliofs.selector" (list . "mounter") | nindent 8 }}
+      {{- include "heliofs.podMetadata" (list . "mounter") | nindent 6 }}
     spec:
-      {{- include "heliofs.pod" . | nindent 6 }}
+      {{- include "heliofs.pod" (list . "mounter") | nindent 6 }}
       serviceAccountName: {{ include "heliofs.name" . }}-storage
-      priorityClassName: {{ quote $csi.priorityClassName }}
-      nodeSelector: {{ toJson $csi.nodeSelector }}
-      tolerations: {{ toJson $csi.tolerations }}
-      # The pod's pause process then reaps the mounts that have ended.
-      shareProcessNamespace: true
+      # A mount must see the processes that call it, to learn their groups and pending signals and
+      # to tell them apart. Without this, the kernel reports every caller as process 0.
+      hostPID: true
       terminationGracePeriodSeconds: 90
       containers:
         # It has no liveness probe, because a restart would end every mount.
@@ -79,17 +73,23 @@ spec:
           {{- /* Otherwise `helm upgrade --wait` would wait for pods that it does not replace. */}}
           {{- $image := include "heliofs.image" . }}
           {{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-mounter" (include "heliofs.name" .)) }}
-          {{- if .status.numberReady }}
+          {{- /* The image of a mounter without hostPID is too old for the flags below. */}}
+          {{- if and .status.numberReady .spec.template.spec.hostPID }}
           {{- $image = (first .spec.template.spec.containers).image }}
           {{- end }}
           {{- end }}
           image: {{ $csi.mounter.image | default $image | quote }}
-          {{- include "heliofs.privilegedContainer" . | nindent 10 }}
+          {{- include "heliofs.privilegedContainer" (list . "mounter") | nindent 10 }}
           command: [heliofs, csi, mounter]
           args:
             - --state-dir={{ $state }}
             - --cache-dir=/var/cache/heliofs
             - --memory-limit={{ include "heliofs.mebibytes" $csi.mounter.resources.limits.memory }}M
+            - --idle-cache-size={{ include "heliofs.mebibytes" ($csi.mounter.idleCacheSize | default "10Gi") }}M
+            - --metrics={{ include "heliofs.listen" (list . 9567) }}
+          env:
+            {{- include "heliofs.extraEnv" (list . "mounter") | nindent 12 }}
+          ports: [{name: metrics, containerPort: 9567}]
           readinessProbe: {exec: {command: [test, -S, {{ $state }}/mounter.sock]}, timeoutSeconds: 5}
           resources: {{ toJson $csi.mounter.resources }}
           volumeMounts:

@@ -21,21 +21,21 @@ spec:
       {{- include "heliofs.selector" $gateway | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "heliofs.selector" $gateway | nindent 8 }}
+      {{- include "heliofs.podMetadata" $gateway | nindent 6 }}
     spec:
-      {{- include "heliofs.unprivilegedPod" . | nindent 6 }}
+      {{- include "heliofs.unprivilegedPod" $gateway | nindent 6 }}
       serviceAccountName: {{ include "heliofs.name" . }}-storage
       initContainers:
-        {{- include "heliofs.waitForSetup" (list . .Values.gateway.resources) | nindent 8 }}
+        {{- include "heliofs.waitForSetup" (list $gateway .Values.gateway.resources) | nindent 8 }}
       containers:
         - name: gateway
-          {{- include "heliofs.unprivilegedContainer" . | nindent 10 }}
+          {{- include "heliofs.unprivilegedContainer" $gateway | nindent 10 }}
           command: [heliofs, gateway]
           args:
             - {{ include "heliofs.volumeUrls" . | quote }}
-            - 0.0.0.0:9000
+            - {{ include "heliofs.listen" (list . 9000) | quote }}
             - -ocache-dir=/cache,cache-size={{ include "heliofs.cacheQuota" .Values.gateway.cacheSize }}
+            - -ometrics={{ include "heliofs.listen" (list . 9567) }}
             - -obuffer-size={{ div (include "heliofs.mebibytes" .Values.gateway.resources.limits.memory) 2 }}M
             {{- if .Values.mirror.source }}
             - -ofollow-promotion
@@ -49,7 +49,8 @@ spec:
             {{- end }}
           env:
             {{- include "heliofs.env" . | nindent 12 }}
-          ports: [{name: service, containerPort: 9000}]
+            {{- include "heliofs.extraEnv" $gateway | nindent 12 }}
+          ports: [{name: service, containerPort: 9000}, {name: metrics, containerPort: 9567}]
           {{- include "heliofs.serviceProbes" . | nindent 10 }}
           resources: {{ toJson .Values.gateway.resources }}
           volumeMounts:

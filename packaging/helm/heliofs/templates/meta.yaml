@@ -39,15 +39,10 @@ spec:
       {{- include "heliofs.selector" $meta | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "heliofs.selector" $meta | nindent 8 }}
-      annotations:
-        checksum/bucket-ca: {{ sha256sum .Values.volume.bucketCA | quote }}
+      {{- include "heliofs.podMetadata" $meta | nindent 6 }}
     spec:
-      {{- include "heliofs.unprivilegedPod" . | nindent 6 }}
+      {{- include "heliofs.unprivilegedPod" $meta | nindent 6 }}
       serviceAccountName: {{ $name }}-storage
-      nodeSelector: {{ toJson .Values.meta.nodeSelector }}
-      tolerations: {{ toJson .Values.meta.tolerations }}
       {{- $selector := dict "matchLabels" (include "heliofs.selector" $meta | fromYaml) }}
       {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
       affinity:
@@ -61,13 +56,13 @@ spec:
               podAffinityTerm: {topologyKey: topology.kubernetes.io/zone, labelSelector: {{ toJson $selector }}}
       containers:
         - name: meta
-          {{- include "heliofs.unprivilegedContainer" . | nindent 10 }}
+          {{- include "heliofs.unprivilegedContainer" $meta | nindent 10 }}
           command: [heliofs, meta]
           args:
             - --config=/etc/heliofs/node.toml
             - --data-dir=/var/lib/heliofs/node
-            - --listen=0.0.0.0:7870
-            - --metrics=0.0.0.0:9567
+            - --listen={{ include "heliofs.listen" (list . 7870) }}
+            - --metrics={{ include "heliofs.listen" (list . 9567) }}
             - --advertise=$(POD_NAME).{{ include "heliofs.domain" $meta }}:7870
             - --peers={{ include "heliofs.addresses" (list . "meta" 7870) }}
             {{- include "heliofs.serverFlags" . | nindent 12 }}
@@ -87,6 +82,7 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             # For commands in `kubectl exec`.
             - {name: META, value: {{ include "heliofs.metaUrl" . | quote }}}
+            {{- include "heliofs.extraEnv" $meta | nindent 12 }}
           ports:
             - {name: meta, containerPort: 7870}
             - {name: metrics, containerPort: 9567}

@@ -11,24 +11,24 @@ spec:
       {{- include "heliofs.selector" $worker | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "heliofs.selector" $worker | nindent 8 }}
+      {{- include "heliofs.podMetadata" $worker | nindent 6 }}
     spec:
-      {{- include "heliofs.unprivilegedPod" . | nindent 6 }}
+      {{- include "heliofs.unprivilegedPod" $worker | nindent 6 }}
       serviceAccountName: {{ include "heliofs.name" . }}-storage
       initContainers:
-        {{- include "heliofs.waitForSetup" (list . .Values.mirror.worker.resources) | nindent 8 }}
+        {{- include "heliofs.waitForSetup" (list $worker .Values.mirror.worker.resources) | nindent 8 }}
       containers:
         - name: worker
-          {{- include "heliofs.unprivilegedContainer" . | nindent 10 }}
+          {{- include "heliofs.unprivilegedContainer" $worker | nindent 10 }}
           command: [heliofs, mirror, worker]
           args:
             - {{ include "heliofs.volumeUrls" . | quote }}
-            - --metrics=0.0.0.0:9567
+            - --metrics={{ include "heliofs.listen" (list . 9567) }}
             # Each thread may hold a whole segment.
             - --threads={{ max 1 (min 16 (div (include "heliofs.mebibytes" .Values.mirror.worker.resources.limits.memory) 64)) }}
           env:
             {{- include "heliofs.env" . | nindent 12 }}
+            {{- include "heliofs.extraEnv" $worker | nindent 12 }}
           ports: [{name: metrics, containerPort: 9567}]
           livenessProbe: {tcpSocket: {port: metrics}, failureThreshold: 12}
           readinessProbe: {httpGet: {path: /ready, port: metrics}, periodSeconds: 5}

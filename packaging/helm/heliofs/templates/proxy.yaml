@@ -25,20 +25,19 @@ spec:
       {{- include "heliofs.selector" $proxy | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "heliofs.selector" $proxy | nindent 8 }}
+      {{- include "heliofs.podMetadata" $proxy | nindent 6 }}
     spec:
-      {{- include "heliofs.unprivilegedPod" . | nindent 6 }}
+      {{- include "heliofs.unprivilegedPod" $proxy | nindent 6 }}
       serviceAccountName: {{ include "heliofs.name" . }}-storage
       initContainers:
-        {{- include "heliofs.waitForSetup" (list . .Values.proxy.resources) | nindent 8 }}
+        {{- include "heliofs.waitForSetup" (list $proxy .Values.proxy.resources) | nindent 8 }}
       containers:
         - name: proxy
-          {{- include "heliofs.unprivilegedContainer" . | nindent 10 }}
+          {{- include "heliofs.unprivilegedContainer" $proxy | nindent 10 }}
           command: [heliofs, proxy]
           args:
             - {{ include "heliofs.volumeUrls" . | quote }}
-            - --bind-addr=0.0.0.0:7880
+            - --bind-addr={{ include "heliofs.listen" (list . 7880) }}
             - --disk-folder=/cache
             - --disk-quota={{ include "heliofs.cacheQuota" .Values.proxy.cacheSize }}
             # The cache dies with the pod, so it must never have the only copy of a write.
@@ -46,6 +45,7 @@ spec:
             {{- include "heliofs.serverFlags" . | nindent 12 }}
           env:
             {{- include "heliofs.env" . | nindent 12 }}
+            {{- include "heliofs.extraEnv" $proxy | nindent 12 }}
           ports: [{name: service, containerPort: 7880}]
           {{- include "heliofs.serviceProbes" . | nindent 10 }}
           resources: {{ toJson .Values.proxy.resources }}

@@ -4,16 +4,16 @@ because `helm --wait` runs hooks only after the proxies and gateways are ready, 
 */ -}}
 {{- define "heliofs.setupPod" -}}
 {{- $volume := .Values.volume -}}
+{{- $setup := list . "setup" -}}
 metadata:
-  labels:
-    {{- include "heliofs.selector" (list . "setup") | nindent 4 }}
+  {{- include "heliofs.podMetadata" $setup | nindent 2 }}
 spec:
-  {{- include "heliofs.unprivilegedPod" . | nindent 2 }}
+  {{- include "heliofs.unprivilegedPod" $setup | nindent 2 }}
   serviceAccountName: {{ include "heliofs.name" . }}-storage
   restartPolicy: OnFailure
   containers:
     - name: setup
-      {{- include "heliofs.unprivilegedContainer" . | nindent 6 }}
+      {{- include "heliofs.unprivilegedContainer" $setup | nindent 6 }}
       command: [sh, -c, {{ .Files.Get "setup.sh" | quote }}, setup]
       args:
         - --storage={{ $volume.storage }}
@@ -39,6 +39,7 @@ spec:
         - name: HELIOFS_SECRET_KEY
           valueFrom: {secretKeyRef: {name: {{ quote . }}, key: secret-key}}
         {{- end }}
+        {{- include "heliofs.extraEnv" $setup | nindent 8 }}
       resources:
         requests: {cpu: 10m, memory: 64Mi}
         limits: {memory: 512Mi}
@@ -51,7 +52,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  # A Job cannot be changed, so other values give another Job.
+  # A Job cannot be changed, so other values or Secrets give another Job.
   name: {{ include "heliofs.name" . }}-setup-{{ sha256sum $pod | trunc 8 }}
   namespace: {{ quote .Release.Namespace }}
   labels:
