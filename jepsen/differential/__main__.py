@@ -45,6 +45,7 @@ def parse_options() -> argparse.Namespace:
     add("--faults", type=some_of([*FAULTS, "none"]), default=",".join(FAULTS), help="or none")
     add("--mount-flags", type=shlex.split, default="", help="as in --mount-flags=--writeback")
     add("--encrypt", action="store_true", help="use an encrypted volume")
+    add("--csi", action="store_true", help="mount a claim as the Helm chart's pods do")
     add("--keep-going", action="store_true", help="continue after a wrong result")
     add("--dir", type=Path, default="chaos-runs/differential", help="for the logs of a failure")
     add("--inside", action="store_true", help=argparse.SUPPRESS)
@@ -70,6 +71,7 @@ def run_inside(options: argparse.Namespace) -> int:
         faults=options.faults,
         mount_flags=options.mount_flags,
         encrypt=options.encrypt,
+        csi=options.csi,
         keep_going=options.keep_going,
     )
     try:

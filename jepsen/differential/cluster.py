@@ -16,6 +16,7 @@ from typing import TypeVar
 NODES = {node: f"127.0.0.1:700{node}" for node in (1, 2, 3)}
 # This mount has its own PID namespace, like a pod, so all of its callers have PID 0.
 CONTAINED = "b"
+OWN_MOUNTS = "/proc/self/ns/mnt"
 PATIENCE = 240
 # The manual tells the operator to try again after these.
 BUSY = ("waiting for a file lock", "did not finish in time")
@@ -62,25 +63,27 @@ def revocations() -> list[float]:
     return [datetime.fromisoformat(it.split()[0]).timestamp() - offset for it in lines]
 
 
+def contained(command: Sequence[str], own_pids: bool) -> list[str]:
+    """The command as in a container, with a mount namespace and a /run of its own."""
+    pids = ["--pid", "--fork", "--mount-proc"] if own_pids else []
+    unshare = ["unshare", "--mount", "--propagation=unchanged", *pids]
+    return [*unshare, "sh", "-c", 'mount -t tmpfs run /run && "$@"; exit', "-", *command]
+
+
 class Mount:
-    def __init__(self, program: str, url: str, host: str, flags: Sequence[str]) -> None:
-        self._program, self._host = program, host
+    """Programs use it at `path`. It is mounted at `point` by `process` or one of its children."""
+
+    def __init__(
+        self, program: str, host: str, point: str, process: "subprocess.Popen[bytes]"
+    ) -> None:
+        self._program, self._host, self._point, self._process = program, host, point, process
         self.path = f"{host}/mnt"
-        self._point = os.path.abspath(self.path)
-        os.makedirs(self.path)
-        command = [program, "mount", url, "vol", self._point, *flags]
-        command += ["--cache-dir", os.path.abspath(f"{host}/cache")]
-        if host == CONTAINED:
-            run("mount", "--bind", "--make-shared", host, host)
-            unshare = ["unshare", "--pid", "--fork", "--mount-proc", "--propagation=unchanged"]
-            command = [*unshare, "sh", "-c", 'mount -t tmpfs run /run && "$@"; exit', "-", *command]
-        self._process = start(host, *command)
 
     def _beside(self, *command: str) -> str:
         """Runs a command in the mount's namespaces."""
-        if self._host != CONTAINED:
-            return run(*command)
         spaces = f"/proc/{self._process.pid}/ns"
+        if os.path.exists(f"{spaces}/mnt") and os.path.samefile(f"{spaces}/mnt", OWN_MOUNTS):
+            return run(*command)
         return run("nsenter", f"--mount={spaces}/mnt", f"--pid={spaces}/pid_for_children", *command)
 
     def worker(self, other_than: int = 0) -> int:
@@ -89,7 +92,8 @@ class Mount:
         def registered() -> int | None:
             if self._process.poll() is not None:
                 raise ClusterError(f"mount {self._host} has exited; see {self._host}.log")
-            for file in Path(f"/proc/{self._process.pid}/root/run/heliofs").glob("*.json"):
+            notes = Path(f"/proc/{self._process.pid}/root/run/heliofs")
+            for file in (*notes.glob("*.json"), *notes.glob("*.subdir")):
                 try:
                     state = json.loads(file.read_text())
                 except (FileNotFoundError, json.JSONDecodeError):
@@ -116,6 +120,17 @@ class Mount:
         self.worker(other_than=before)
 
 
+def mount_directly(program: str, url: str, host: str, flags: Sequence[str]) -> Mount:
+    point = os.path.abspath(f"{host}/mnt")
+    os.makedirs(point)
+    command = [program, "mount", url, "vol", point, *flags]
+    command += ["--cache-dir", os.path.abspath(f"{host}/cache")]
+    if host == CONTAINED:
+        run("mount", "--bind", "--make-shared", host, host)
+        command = contained(command, own_pids=True)
+    return Mount(program, host, point, start(host, *command))
+
+
 class Cluster:
     def __init__(
         self,
@@ -124,6 +139,7 @@ class Cluster:
         hosts: Sequence[str],
         mount_flags: Sequence[str],
         encrypt: bool,
+        attach: Callable[[str, str, str, Sequence[str]], Mount],
     ) -> None:
         self._program = program
         self._nodes = {node: self._start(node) for node in range(1, nodes + 1)}
@@ -136,7 +152,7 @@ class Cluster:
             os.environ["HELIOFS_PASSPHRASE"] = "a passphrase for tests"
             flags.append("--encrypt")
         run(program, "format", self._url, "vol", *flags)
-        self.mounts = {host: Mount(program, self._url, host, mount_flags) for host in hosts}
+        self.mounts = {host: attach(program, self._url, host, mount_flags) for host in hosts}
         for mount in self.mounts.values():
             mount.worker()
 

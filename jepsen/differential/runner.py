@@ -12,7 +12,8 @@ from random import Random
 
 from .calls import Event, Fault
 from .checker import recovered_late, violation
-from .cluster import Cluster, ClusterError, revocations
+from .cluster import Cluster, ClusterError, mount_directly, revocations
+from .pods import publish
 from .program import Hung
 from .report import difference, timeline
 from .scenes import SCENES
@@ -35,6 +36,7 @@ class Settings:
     faults: list[str]
     mount_flags: list[str]
     encrypt: bool
+    csi: bool
     keep_going: bool
 
 
@@ -61,8 +63,9 @@ class Runner:
         os.umask(0o022)
         os.chmod(".", 0o711)
         nodes = 3 if {"transfer", "kill"} & set(settings.faults) else 1
+        attach = publish if settings.csi else mount_directly
         self._cluster = Cluster(
-            settings.program, nodes, settings.hosts, settings.mount_flags, settings.encrypt
+            settings.program, nodes, settings.hosts, settings.mount_flags, settings.encrypt, attach
         )
         mounts = {host: f"{it.path}/work" for host, it in self._cluster.mounts.items()}
         for directory in ("local", mounts["a"]):
