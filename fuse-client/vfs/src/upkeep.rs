@@ -131,7 +131,10 @@ impl Upkeep {
             // A broken connection gets as long as a silent one, so that an election can end in time.
             let granted = self.cx.session().granted_lease_left();
             sleep(granted + KERNEL_LIFETIME_MAX).await;
-            if !self.cx.trusted() {
+            if self.cx.trusted() {
+                // A new stream does not report the changes that were missed before it.
+                self.cx.coherence.drop_unconfirmed_pages();
+            } else {
                 self.cx.coherence.kernel_forgets_all();
                 // No refresh can succeed without the leader.
                 for inode in self.cx.coherence.inodes.all() {

@@ -14,6 +14,8 @@ use super::view::Pages;
 #[derive(Default)]
 pub(crate) struct Untracked {
     waiting: Mutex<Option<(Instant, BTreeSet<u64>)>>,
+    /// The files of the current round that have no result yet. Locked after `waiting`.
+    asked: Mutex<BTreeSet<u64>>,
     added: Notify,
 }
 
@@ -29,10 +31,29 @@ impl Untracked {
     pub(crate) async fn next(&self) -> (Instant, BTreeSet<u64>) {
         loop {
             self.added.notified().await;
-            if let Some(waiting) = self.waiting.lock().take() {
-                return waiting;
+            if let Some(round) = self.begin_round() {
+                return round;
             }
         }
+    }
+
+    fn begin_round(&self) -> Option<(Instant, BTreeSet<u64>)> {
+        let mut waiting = self.waiting.lock();
+        let (since, inos) = waiting.take()?;
+        self.asked.lock().clone_from(&inos);
+        Some((since, inos))
+    }
+
+    /// The file has its result, or was closed.
+    pub(crate) fn done(&self, ino: u64) {
+        self.asked.lock().remove(&ino);
+    }
+
+    fn unconfirmed(&self) -> BTreeSet<u64> {
+        let waiting = self.waiting.lock();
+        let mut inos = self.asked.lock().clone();
+        inos.extend(waiting.iter().flat_map(|(_, queued)| queued));
+        inos
     }
 }
 
@@ -50,9 +71,17 @@ impl Coherence {
         }
     }
 
+    /// Drops the pages of the files whose revalidation has not ended.
+    pub(crate) fn drop_unconfirmed_pages(&self) {
+        for ino in self.untracked.unconfirmed() {
+            self.outdate(ino, |_| Pages::Stale);
+        }
+    }
+
     /// Drops the pages unless they have the version `data_seq`, which is `None` if the leader has
     /// not responded.
     pub(crate) fn revalidated(&self, ino: u64, data_seq: Option<u64>) {
+        self.untracked.done(ino);
         if data_seq.is_some_and(|it| self.cache.has_pages(ino, it)) {
             return;
         }
@@ -116,6 +145,23 @@ mod tests {
                 coherence.revalidated(FILE, found);
                 assert_eq!(drops_pages(&coherence), drops, "{found:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_reconnect_does_not_extend_the_life_of_unconfirmed_pages() {
+        for (is_asked, is_confirmed) in [(false, false), (true, false), (true, true)] {
+            let coherence = with_pages();
+            coherence.inodes.acquire(FILE);
+            coherence.forget_all();
+            if is_asked {
+                coherence.untracked.begin_round().unwrap();
+            }
+            if is_confirmed {
+                coherence.revalidated(FILE, Some(3));
+            }
+            coherence.drop_unconfirmed_pages();
+            assert_eq!(drops_pages(&coherence), !is_confirmed);
         }
     }
 

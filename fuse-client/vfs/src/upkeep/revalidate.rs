@@ -34,7 +34,7 @@ impl Upkeep {
     async fn revalidate(&self, ino: u64, deadline: Instant) {
         let coherence = &self.cx.coherence;
         let Some(inode) = coherence.inodes.get(ino) else {
-            return;
+            return coherence.untracked.done(ino);
         };
         if Instant::now() >= deadline {
             return coherence.revalidated(ino, None);
