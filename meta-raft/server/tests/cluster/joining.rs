@@ -98,11 +98,12 @@ fn damage_largest_file(directory: &Path) {
     std::fs::write(path, data).unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_empty_node_resumes_its_snapshot_after_a_lost_connection_and_a_restart() {
+/// Adds node 2 and waits until the relay has cut it off. Also returns the relay's address.
+async fn interrupted(snapshot_timeout: Duration) -> (Cluster, VolumeId, Arc<Relay>, String) {
     let mut cluster = Cluster::new(1, |config| {
         config.log.entries_min = 5;
         config.log.entries_max = 1000;
+        config.raft.snapshot_timeout = snapshot_timeout;
     })
     .await;
     let volume = cluster.volume("v").await;
@@ -121,11 +122,11 @@ async fn an_empty_node_resumes_its_snapshot_after_a_lost_connection_and_a_restar
     let added = cluster.nodes[&1].raft().add_node(NodeId(2), &address).await;
     assert!(added.unwrap() != Joining::Votes);
     until("the transfer is cut twice", || relay.cuts.load(SeqCst) == 2).await;
+    (cluster, volume, relay, address)
+}
 
-    cluster.stop(2).await;
-    let partial = cluster.data_dir(2).join("incoming-snapshot");
-    damage_largest_file(&partial);
-    cluster.start(2).await;
+/// Opens the relay again, and waits until node 2 votes and has the leader's state.
+async fn complete(cluster: &Cluster, volume: VolumeId, relay: &Relay, address: &str) {
     relay.cuts.fetch_add(1, SeqCst);
     cluster.create(volume, "meanwhile").await;
     until("the node catches up", || {
@@ -139,9 +140,35 @@ async fn an_empty_node_resumes_its_snapshot_after_a_lost_connection_and_a_restar
         position(2) == position(1)
     })
     .await;
-    let added = cluster.nodes[&1].raft().add_node(NodeId(2), &address).await;
+    let added = cluster.nodes[&1].raft().add_node(NodeId(2), address).await;
     assert!(added.unwrap() == Joining::Votes);
     cluster.all_equal(volume).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_transfer_frees_its_checkpoint_and_the_node_joins_when_it_is_back() {
+    let (cluster, volume, relay, address) = interrupted(Duration::from_secs(5)).await;
+    until("the leader removes the checkpoint", || {
+        let mut entries = std::fs::read_dir(cluster.data_dir(1)).unwrap();
+        !entries.any(|it| {
+            it.unwrap()
+                .file_name()
+                .to_string_lossy()
+                .starts_with("snapshot-")
+        })
+    })
+    .await;
+    complete(&cluster, volume, &relay, &address).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_resumes_its_snapshot_after_a_lost_connection_and_a_restart() {
+    let (mut cluster, volume, relay, address) = interrupted(Duration::from_secs(600)).await;
+    cluster.stop(2).await;
+    let partial = cluster.data_dir(2).join("incoming-snapshot");
+    damage_largest_file(&partial);
+    cluster.start(2).await;
+    complete(&cluster, volume, &relay, &address).await;
     assert!(!partial.exists());
 
     let metrics = cluster.nodes[&1].shown().text().unwrap();

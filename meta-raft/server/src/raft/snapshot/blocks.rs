@@ -103,7 +103,12 @@ impl Partial {
                 return Err(invalid("the snapshot is incomplete"));
             }
         }
-        sync_tree(&self.path)?;
+        if let Err(error) = sync_tree(&self.path) {
+            // The kernel reports a failed write once, and may keep its pages as if they were stored.
+            // A resumed transfer would find the right hashes in them, and its sync would succeed.
+            fs::remove_dir_all(&self.path)?;
+            return Err(error);
+        }
         Ok(&self.path)
     }
 }
@@ -111,6 +116,16 @@ impl Partial {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nothing_is_reused_after_a_failed_sync() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("incoming");
+        let partial = Partial::open(path.clone(), [("a".to_owned(), 0)].into()).unwrap();
+        std::os::unix::fs::symlink("missing", path.join("cannot-be-synced")).unwrap();
+        assert!(partial.finish().is_err());
+        assert!(!path.exists());
+    }
 
     #[test]
     fn only_offered_files_and_sound_blocks_are_kept() {

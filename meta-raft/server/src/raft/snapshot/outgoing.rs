@@ -72,6 +72,9 @@ pub(crate) struct Outgoing {
     remaining: Vec<v1::SnapshotRange>,
     stall_max: Duration,
     progressed: Mutex<Instant>,
+    /// Everything has arrived once. Repeating that is not progress, or a checkpoint that the
+    /// receiver cannot install would be kept and offered forever.
+    was_complete: bool,
     bytes: SnapshotBytes,
 }
 
@@ -99,6 +102,7 @@ impl Outgoing {
             remaining: Vec::new(),
             stall_max,
             progressed: Mutex::new(Instant::now()),
+            was_complete: false,
             bytes,
         })
     }
@@ -139,6 +143,7 @@ impl Outgoing {
             self.send_range(client, range).await?;
             self.remaining.pop();
         }
+        self.was_complete = true;
         Ok(self.step(client, Step::Install(true)).await?.vote)
     }
 
@@ -204,7 +209,9 @@ impl Outgoing {
 
     fn progress(&self, counter: &IntCounter, bytes: u64) {
         counter.inc_by(bytes);
-        *self.progressed.lock() = Instant::now();
+        if !self.was_complete {
+            *self.progressed.lock() = Instant::now();
+        }
     }
 
     async fn step(
