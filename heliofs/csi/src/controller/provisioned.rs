@@ -298,6 +298,12 @@ async fn fill(
     }
     let (from, to) = (source.path.join("/"), id.path.join("/"));
     let cloned = clone_in(&backend.session, Path::new(&from), Path::new(&to), &Silent).await;
+    if cloned.as_ref().is_ok_and(|it| it.source_changed) {
+        tracing::warn!(
+            volume = %id,
+            "the source changed during the copy, so files that were removed or moved meanwhile may be missing"
+        );
+    }
     cloned.map(drop).map_err(|error| match error.kind() {
         // Such an error may name the mounts and files of other claims.
         ErrorKind::Other => {
