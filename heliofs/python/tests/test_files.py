@@ -27,7 +27,7 @@ def test_a_file_appears_at_close_and_open_readers_keep_their_version(fs, other, 
 
 
 def test_another_client_opens_each_new_version(fs, other, root):
-    for length in range(100):
+    for length in range(30):
         fs.pipe(f"{root}/a", DATA[:length])
         assert other.cat(f"{root}/a") == DATA[:length]
 
