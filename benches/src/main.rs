@@ -2,6 +2,7 @@
 //! table that sets two systems side by side. `benches/quick`, `benches/scale` and `benches/failover` run it.
 //!
 //! - [`load`]: the phases and how they are timed
+//! - [`clients`], [`leader`]: many library clients, and the memory that they cost a leader, for `make bench-fleet`
 //! - [`filer`]: how far SeaweedFS's filer.sync is behind
 //! - [`fsync`]: what one synced append costs on a device, the floor under every durable operation
 //! - [`gap`]: the longest time between two creates that succeeded
@@ -11,9 +12,11 @@
 //! - [`sessions`]: many sessions for the console to show
 //! - [`table`]: medians of repeated runs and their ratios
 
+mod clients;
 mod filer;
 mod fsync;
 mod gap;
+mod leader;
 mod load;
 mod mirror;
 mod null;
@@ -65,6 +68,10 @@ enum Command {
     Null(null::Options),
     /// Attach many sessions that report activity, and keep them until stopped.
     Sessions(sessions::Options),
+    /// Run library clients that follow the JSON requests on standard input.
+    Clients,
+    /// Let sessions open files at a leader without a cluster, and print its memory use.
+    Leader(leader::Options),
     /// Compare two files of JSON lines in a table. The ratio is first / second.
     Table(table::Options),
 }
@@ -83,6 +90,8 @@ fn main() -> anyhow::Result<()> {
         Command::MirrorCatchUp(options) => mirror::catch_up(&options),
         Command::Null(options) => null::serve(&options),
         Command::Sessions(options) => sessions::run(&options),
+        Command::Clients => clients::run(),
+        Command::Leader(options) => leader::run(&options),
         Command::Table(options) => table::print(&options),
     }
 }

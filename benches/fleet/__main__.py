@@ -1,0 +1,110 @@
+"""Reads the settings, runs the rows in a sandbox, and prints and saves their results."""
+
+import argparse
+import dataclasses
+import json
+import os
+import shutil
+import signal
+import sys
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+
+from comparison import programs, sandbox
+from comparison.errors import Failure
+from comparison.results import machine
+from comparison.settings import REPOSITORY
+
+from . import report
+from .rows import ROWS
+from .settings import Settings
+
+DISK_BYTES = 20e9
+TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser("fleet", description="Measures many clients and many files.")
+    parser.add_argument("rows", nargs="*", help=f"any of: {' '.join(ROWS)}")
+    parser.add_argument("--scale", type=float, default=1, help="1 is 1,000 clients and 20M files")
+    parser.add_argument("--mounts", type=int, help="the FUSE mounts that work beside the clients")
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--out", type=Path, default=TARGET / "fleet.json", help="the JSON results")
+    parser.add_argument("--heliofs", help="a prebuilt heliofs")
+    parser.add_argument("--heliofs-load", help="a prebuilt heliofs-load, which runs the clients")
+    given = parser.parse_args()
+    if unknown := set(given.rows) - set(ROWS):
+        parser.error(f"there is no row {min(unknown)}; choose from: {' '.join(ROWS)}")
+    if not 0.001 <= given.scale <= 10:
+        parser.error("the scale must be from 0.001 to 10")
+    if given.mounts is None:
+        given.mounts = max(2, round(40 * given.scale))
+    if given.mounts < 1:
+        parser.error("at least one mount is needed")
+    return given
+
+
+def provide(given: str | None, package: str, program: str) -> str:
+    if not given:
+        return str(programs.build(package, program, TARGET))
+    if found := shutil.which(given):
+        return os.path.abspath(found)
+    raise Failure(f"{given} is not an executable program")
+
+
+def benchmark(given: argparse.Namespace) -> None:
+    if os.geteuid() != 0:
+        raise Failure("the benchmark creates namespaces and mounts; run it as root")
+    scratch = Path(os.environ.get("HELIOFS_SCRATCH") or tempfile.gettempdir()).absolute()
+    if shutil.disk_usage(scratch).free < (needed := DISK_BYTES * given.scale):
+        raise Failure(f"{scratch} needs {needed / 1e9:g} GB free; set HELIOFS_SCRATCH")
+    rows = [name for name in ROWS if name in given.rows or not given.rows]
+    heliofs = provide(given.heliofs, "heliofs", "heliofs")
+    clients = ""
+    if any(ROWS[name].needs_clients for name in rows):
+        clients = provide(given.heliofs_load, "heliofs-benches", "heliofs-load")
+    settings = dataclasses.asdict(
+        Settings(heliofs, clients, given.scale, given.mounts, given.seed, rows)
+    )
+    setup = {"machine": machine(), "version": programs.version(Path(heliofs)), **settings}
+    given.out.parent.mkdir(parents=True, exist_ok=True)
+    began = time.monotonic()
+    with (
+        open(given.out, "w") as out,
+        tempfile.TemporaryDirectory(prefix="heliofs-fleet.", dir=scratch) as name,
+    ):
+        directory = Path(name)
+        try:
+            sandbox.run([sys.executable, "-m", "fleet.trial", json.dumps(settings)], directory)
+        finally:
+            results = {row: report.Result.read(directory / f"{row}.result") for row in rows}
+            seconds = round(time.monotonic() - began)
+            saved = {row: dataclasses.asdict(result) for row, result in results.items()}
+            json.dump({"setup": setup, "seconds": seconds, "rows": saved}, out, indent=1)
+            print(f"Scale {given.scale:g}, seed {given.seed}, {seconds} s on {machine()}\n")
+            print(report.render(results, ROWS))
+        if failed := [row for row, result in results.items() if result.verdict != "met"]:
+            logs = given.out.with_suffix(".logs.tar.gz")
+            with tarfile.open(logs, "w:gz") as archive:
+                for log in directory.glob("*.log"):
+                    archive.add(log, log.name)
+            raise Failure(f"these rows did not meet their target: {' '.join(failed)}; see {logs}")
+
+
+def main() -> int:
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        benchmark(parse())
+    except (Failure, OSError) as failure:
+        print(f"error: {failure}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        print("error: interrupted; the results are incomplete", file=sys.stderr)
+        return 130
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

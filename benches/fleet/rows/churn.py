@@ -1,0 +1,182 @@
+"""The whole fleet works while clients lose power and leaders change."""
+
+import itertools
+import os
+import signal
+import statistics
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from comparison.errors import Failure
+
+from ..bench import Bench, Site
+from ..clients import Client
+from ..report import Result
+from ..tasks import each, looping
+from ..worker import Worker, verify
+
+DEATH_SECONDS = 5
+ELECTION_SECONDS = 20
+STEP_SECONDS = 15
+READS_PER_STEP = 4
+WORKERS_PER_LOCK = 4
+LATENCY_MAX = 2
+PROBES = ("lock", "rename", "snapshot")
+TOP = "churn"
+
+
+class Timeline:
+    """When each kind of operation began and ended."""
+
+    def __init__(self) -> None:
+        self.spans: dict[str, list[tuple[float, float]]] = defaultdict(list)
+
+    @contextmanager
+    def timed(self, kind: str) -> Iterator[None]:
+        began = time.monotonic()
+        yield
+        self.spans[kind].append((began, time.monotonic()))
+
+    def latencies(self, kind: str, without: str = "") -> list[float]:
+        if not self.spans[kind]:
+            raise Failure(f"no {kind} has completed")
+        excused = self.spans[without]
+        return [
+            end - begin - sum(max(0, min(end, to) - max(begin, since)) for since, to in excused)
+            for begin, end in self.spans[kind]
+        ]
+
+
+class Job:
+    """The steps that the row's threads repeat."""
+
+    def __init__(self, site: Site) -> None:
+        self.cluster, self.dataset = site.cluster, site.dataset
+        self.timeline = Timeline()
+        self.snapshots = 0
+
+    def step(self, worker: Worker) -> None:
+        with self.timeline.timed("step"):
+            for _ in range(READS_PER_STEP):
+                self.dataset.read_one(worker.client, worker.choice)
+            worker.log()
+            worker.increment()
+            worker.publish()
+
+    def die(self, worker: Worker) -> None:
+        """Ends with a lock, cached names and, on a mount, unflushed data."""
+        client = worker.client
+        if client.is_dead:
+            return
+        client.call("lock", f"{worker.home}/lock")
+        self.dataset.read_one(client, worker.choice)
+        worker.publish()
+        client.call("append", f"{worker.home}/unsynced", "This line may be lost.\n")
+        # Its connections stay open and silent.
+        os.kill(client.pid, signal.SIGSTOP)
+        client.is_dead = True
+
+    def change_leader(self) -> None:
+        cluster, old = self.cluster, self.cluster.leader()
+        if len(self.timeline.spans["election"]) % 2:
+            with self.timeline.timed("election"):
+                cluster.transfer()
+        else:
+            with self.timeline.timed("election"):
+                cluster.kill(old)
+                cluster.leader()
+            cluster.start(old)
+
+    def prober(self, client: Client) -> Callable[[], None]:
+        """Locks a file and renames a directory that no other client uses."""
+        home, numbers = f"unrelated/{client.name}", itertools.count()
+        client.call("mkdir", f"{home}/0")
+        client.call("write", f"{home}/0/file", home)
+
+        def probe() -> None:
+            number = next(numbers)
+            with self.timeline.timed("lock"):
+                client.call("lock", f"{home}/lock")
+                client.call("unlock")
+            with self.timeline.timed("rename"):
+                client.call("rename", f"{home}/{number}", f"{home}/{number + 1}")
+                client.verify(f"{home}/{number + 1}/file", home.encode())
+
+        return probe
+
+    def snapshot(self) -> None:
+        words = (self.cluster.volume, "/unrelated/project", "--name", f"s{self.snapshots}")
+        with self.timeline.timed("snapshot"):
+            self.cluster.command("snapshot", "create", *words)
+        self.snapshots += 1
+
+
+def run(bench: Bench, result: Result) -> None:
+    job, seed = Job(bench.large()), bench.settings.seed
+    cluster = job.cluster
+    seconds = ELECTION_SECONDS * (3 if bench.settings.scale >= 1 else 2)
+    probers = bench.mount_clients(cluster, 1) + bench.library_clients(cluster, 1)
+    probes = [job.prober(it) for it in probers]
+    probers[0].call("mkdir", "unrelated/project")
+    probers[0].call("write", "unrelated/project/file", TOP)
+    # Each victim has a process of its own, so that it can be frozen alone.
+    starts = itertools.cycle([bench.mount_clients, bench.library_clients])
+    victims = []
+    for start in itertools.islice(starts, seconds // DEATH_SECONDS):
+        (client,) = start(cluster, 1)
+        bench.cleanup.callback(kill_if_frozen, client)
+        victims.append(Worker(client, TOP, seed))
+    clients = bench.fleet(cluster)
+    locks = len(clients) // WORKERS_PER_LOCK
+    workers = [Worker(it, TOP, seed, str(number % locks)) for number, it in enumerate(clients)]
+    each(Worker.prepare, workers + victims)
+
+    term = cluster.metric(cluster.leader(), "term_number")
+    label = f"A step: {READS_PER_STEP} reads, a log line, a locked update and a checkpoint"
+    with bench.measure(cluster, result.costs, label) as cost, looping(result.errors) as loops:
+        for worker in workers:
+            first = worker.choice.random() * STEP_SECONDS
+            loops.start(partial(job.step, worker), STEP_SECONDS, first)
+        for number, victim in enumerate(victims):
+            loops.start(partial(job.die, victim), seconds, first=number * DEATH_SECONDS)
+        for probe in probes:
+            loops.start(probe, every=0.2)
+        loops.start(job.snapshot, every=1)
+        loops.start(job.change_leader, ELECTION_SECONDS, first=ELECTION_SECONDS * 0.4)
+        time.sleep(seconds)
+    cost.count = len(job.timeline.spans["step"])
+    result.figures = {
+        "Deaths": sum(it.client.is_dead for it in victims),
+        "Leader changes": len(job.timeline.spans["election"]),
+        "Raft terms": cluster.metric(cluster.leader(), "term_number") - term,
+        "Steps that were due": round(len(workers) * seconds / STEP_SECONDS),
+    }
+    judge(job.timeline, len(workers), result)
+
+    readers = bench.library_clients(cluster, 8)
+    verify(workers + victims, readers)
+    for number in range(job.snapshots):
+        readers[0].verify(f".snapshots/s{number}/file", TOP.encode())
+    for victim in victims:
+        readers[0].call("lock", f"{victim.home}/lock")
+        readers[0].call("unlock")
+    cluster.verify_replicas()
+
+
+def kill_if_frozen(client: Client) -> None:
+    if client.is_dead:
+        os.kill(client.pid, signal.SIGKILL)
+
+
+def judge(timeline: Timeline, clients: int, result: Result) -> None:
+    for kind in ("election", "step", *PROBES):
+        result.figures[f"Median {kind}, s"] = statistics.median(timeline.latencies(kind))
+        result.figures[f"Longest {kind}, s"] = max(timeline.latencies(kind))
+    longest = {kind: max(timeline.latencies(kind, without="election")) for kind in PROBES}
+    result.figures |= {f"Longest {kind} without elections, s": it for kind, it in longest.items()}
+    shown = ", ".join(f"{kind} {seconds:.2f} s" for kind, seconds in longest.items())
+    measured = f"{len(result.errors)} errors with {clients:,} clients; at most: {shown}"
+    result.judge(max(longest.values()) <= LATENCY_MAX, measured)

@@ -1,0 +1,74 @@
+"""What a client does in a training job, and what must be in the volume afterwards."""
+
+import random
+from collections import Counter
+
+from comparison.content import expect
+
+from .clients import Client
+from .tasks import each
+
+CHECKPOINT_BYTES = 8192
+
+
+class Worker:
+    def __init__(self, client: Client, top: str, seed: int, counter: str = "") -> None:
+        """Workers with the same `counter` share a lock."""
+        self.client, self.top = client, top
+        self.choice = random.Random(f"{seed} {client.name}")
+        self.home = f"{top}/{client.name}"
+        self.counter = f"{top}/counters/{counter or client.name}"
+        self.logged = ""
+        self.published: list[str] = []
+        self.increments = 0
+
+    def prepare(self) -> None:
+        for directory in (self.home, f"{self.top}/counters", f"{self.top}/checkpoints"):
+            self.client.call("mkdir", directory)
+
+    def log(self) -> None:
+        line = f"{self.client.name} has a loss of {self.choice.random():.6f}\n"
+        self.client.call("append", f"{self.home}/log", line)
+        self.logged += line
+
+    def publish(self) -> None:
+        path = f"{self.top}/checkpoints/{self.client.name}-{len(self.published)}"
+        self.client.call("write", f"{path}.part", checkpoint(path))
+        self.client.call("rename", f"{path}.part", path)
+        self.published.append(path)
+
+    def increment(self) -> None:
+        """This loses an update unless the lock is exclusive and the read is current."""
+        self.client.call("lock", self.counter)
+        value = int(self.client.call("read", self.counter) or 0)
+        self.client.call("write", self.counter, str(value + 1))
+        self.increments += 1
+        self.client.call("unlock")
+
+    def verify_files(self, reader: Client) -> None:
+        if self.logged:
+            reader.verify(f"{self.home}/log", self.logged.encode())
+        for path in self.published:
+            reader.verify(path, checkpoint(path).encode())
+
+
+def checkpoint(path: str) -> str:
+    return random.Random(path).randbytes(CHECKPOINT_BYTES // 2).hex()
+
+
+def verify(workers: list[Worker], readers: list[Client]) -> None:
+    """Checks all that was acknowledged to the workers. The readers must be other clients."""
+    counters: Counter[str] = Counter()
+    for worker in workers:
+        counters[worker.counter] += worker.increments
+
+    def verify_share(number: int) -> None:
+        reader, share = readers[number], slice(number, None, len(readers))
+        for worker in workers[share]:
+            worker.verify_files(reader)
+        for path, count in list((+counters).items())[share]:
+            expect(f"the value of {path}", reader.call("read", path), str(count))
+
+    each(verify_share, range(len(readers)))
+    found = readers[0].call("count", f"{workers[0].top}/checkpoints")
+    expect("the number of checkpoints", found, sum(len(it.published) for it in workers))
