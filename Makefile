@@ -10,7 +10,7 @@ COMMON := demo build install package test test-chaos lint docs semver model benc
 FORMAT_HELP := sed -E 's/^([a-z-]+):.*\#\# (.*)/  make \1\t\2/' | expand -t 24
 
 .DEFAULT_GOAL := help
-.PHONY: wheel test-python bench-python help help-all build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: bench-fleet wheel test-python bench-python help help-all build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## List the common targets
 	@for target in $(COMMON); do grep -h "^$$target:.*## " $(MAKEFILE_LIST); done | $(FORMAT_HELP)
@@ -159,6 +159,12 @@ bench-scale: ## Memory and disk of 5 million inodes; others' latencies beside hu
 
 bench-failover: ## How long creates stand still when the leader is killed, or frozen
 	@benches/failover
+
+bench-fleet: ## 1,000 clients and 20 million files, as root; SCALE=0.1, ONLY="ROW…", OUT=FILE, HELIOFS=PROGRAM, HELIOFS_LOAD=PROGRAM
+	@scripts/setup fleet
+	@PYTHONPATH=benches python3 -m fleet $(ONLY) $(if $(SCALE),--scale $(SCALE)) $(if $(MOUNTS),--mounts $(MOUNTS)) \
+		$(if $(SEED),--seed $(SEED)) $(if $(OUT),--out '$(OUT)') $(if $(HELIOFS),--heliofs '$(HELIOFS)') \
+		$(if $(HELIOFS_LOAD),--heliofs-load '$(HELIOFS_LOAD)')
 
 bench-handoff: ## How long programs wait while a mount is upgraded, or recovers from a crash
 	@benches/handoff
