@@ -69,10 +69,10 @@ pub(crate) enum Command {
         memory_limit: u64,
         /// Keep up to this much of the disk caches of ended mounts, for a day at most. 0 removes a
         /// cache with its mount.
-        #[arg(long, value_parser = units::parse_large_size, default_value = "10G", value_name = "SIZE")]
+        #[arg(long, env = "HELIOFS_MOUNTER_IDLE_CACHE_SIZE", value_parser = units::parse_large_size, default_value = "10G", value_name = "SIZE")]
         idle_cache_size: u64,
         /// Serve the metrics of all mounts at this address.
-        #[arg(long, value_name = "ADDR")]
+        #[arg(long, env = "HELIOFS_MOUNTER_METRICS", value_name = "ADDR")]
         metrics: Option<SocketAddr>,
     },
     /// Free the bucket space of deleted claims, also while no pod has a mount. Run one for each

@@ -164,7 +164,7 @@ storageClass:
 # It is created only if the Kubernetes cluster has the snapshot API.
 snapshotClass:
   create: true
-  # The default is the name of the StorageClass.
+  # The default is the name of the StorageClass, or that of the driver if the chart creates none.
   name: ""
   deletionPolicy: Delete
 

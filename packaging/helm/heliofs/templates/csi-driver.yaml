@@ -19,7 +19,8 @@ spec:
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
-  name: {{ .name | default $.Values.storageClass.name | quote }}
+  {{- /* Another release may own the name of a StorageClass that this one does not create. */}}
+  name: {{ .name | default (ternary $.Values.storageClass.name $.Values.csi.driverName $.Values.storageClass.create) | quote }}
   labels:
     {{- include "heliofs.selector" (list $ "csi") | nindent 4 }}
 driver: {{ quote $.Values.csi.driverName }}

@@ -73,7 +73,7 @@ spec:
           {{- /* Otherwise `helm upgrade --wait` would wait for pods that it does not replace. */}}
           {{- $image := include "heliofs.image" . }}
           {{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-mounter" (include "heliofs.name" .)) }}
-          {{- /* The image of a mounter without hostPID is too old for the flags below. */}}
+          {{- /* A mounter without hostPID must be replaced anyway, and its image lacks metrics. */}}
           {{- if and .status.numberReady .spec.template.spec.hostPID }}
           {{- $image = (first .spec.template.spec.containers).image }}
           {{- end }}
@@ -85,9 +85,12 @@ spec:
             - --state-dir={{ $state }}
             - --cache-dir=/var/cache/heliofs
             - --memory-limit={{ include "heliofs.mebibytes" $csi.mounter.resources.limits.memory }}M
-            - --idle-cache-size={{ include "heliofs.mebibytes" ($csi.mounter.idleCacheSize | default "10Gi") }}M
-            - --metrics={{ include "heliofs.listen" (list . 9567) }}
+          # The image may be older than the chart. It would reject new flags, but ignores variables.
           env:
+            - name: HELIOFS_MOUNTER_IDLE_CACHE_SIZE
+              value: {{ include "heliofs.mebibytes" ($csi.mounter.idleCacheSize | default "10Gi") }}M
+            - name: HELIOFS_MOUNTER_METRICS
+              value: {{ include "heliofs.listen" (list . 9567) | quote }}
             {{- include "heliofs.extraEnv" (list . "mounter") | nindent 12 }}
           ports: [{name: metrics, containerPort: 9567}]
           readinessProbe: {exec: {command: [test, -S, {{ $state }}/mounter.sock]}, timeoutSeconds: 5}
