@@ -32,7 +32,8 @@ pub(crate) struct Options {
     lazy: bool,
     /// Require all data to be in the bucket. Otherwise a mount with --writeback leaves data that it
     /// cannot upload on local disk for the next mount. With --force, the mount is flushed first and
-    /// then taken from the programs that still use it, and no data is discarded.
+    /// then taken from the programs that still use it. They lose what they have changed in memory
+    /// mappings and not synced.
     #[arg(long, conflicts_with = "lazy")]
     flush: bool,
     /// How long to try to flush all data; if that fails, the volume stays mounted. The same time is
