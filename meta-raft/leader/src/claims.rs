@@ -17,8 +17,21 @@ pub(crate) const NEEDS_RESET: Duration = Duration::from_millis(1);
 /// A claim outlasts its last lock by this long, so that repeated locks need no commit.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(10);
 
+/// No inode has this number. A claim on it says that the session has flushed for a planned
+/// promotion, and has been granted no delegation since.
+pub(crate) const FLUSHED: u64 = 0;
+
+/// The state of a claim on [`FLUSHED`]. It binds the leader from before it is proposed until its
+/// release has committed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Flush {
+    KeptUntil(Instant),
+    Releasing,
+}
+
 #[derive(Default)]
 struct Claimant {
+    flush: Option<Flush>,
     /// Its committed claims, and when each was last used.
     locks: BTreeMap<u64, Instant>,
     /// Claims that have not committed yet.
@@ -41,6 +54,8 @@ pub(crate) struct Claims {
     unknown: HashSet<u64>,
     /// The claims of those that have not come back, by inode and session.
     inherited: BTreeSet<(u64, u64)>,
+    /// Sessions whose claims cannot change now, but count again if the volume is taken back.
+    pub(crate) frozen: HashSet<u64>,
     notes: VecDeque<SessionNote>,
     is_writing: bool,
 }
@@ -102,6 +117,9 @@ impl Claims {
 
     /// Whether the session has a claim on `ino`. If not, one is queued.
     pub(crate) fn claim(&mut self, session: u64, ino: u64, now: Instant) -> bool {
+        if ino == FLUSHED {
+            return true;
+        }
         let claimant = self.sessions.entry(session).or_default();
         if let Some(used) = claimant.locks.get_mut(&ino) {
             *used = now;
@@ -124,13 +142,47 @@ impl Claims {
         }
     }
 
-    /// Notes were applied. A release that this node proposed in an earlier term may be among them.
+    pub(crate) fn inherit_flush(&mut self, session: u64, until: Instant) {
+        self.sessions.entry(session).or_default().flush = Some(Flush::KeptUntil(until));
+    }
+
+    pub(crate) fn record_flush(&mut self, session: u64, now: Instant) {
+        let flush = &mut self.sessions.entry(session).or_default().flush;
+        if flush.is_none() {
+            *flush = Some(Flush::KeptUntil(now));
+            self.notes.push_back(note(session, Fact::Claim(FLUSHED)));
+        }
+    }
+
+    pub(crate) fn release_flush(&mut self, session: u64, now: Instant) {
+        if let Some(claimant) = self.sessions.get_mut(&session)
+            && matches!(claimant.flush, Some(Flush::KeptUntil(until)) if until <= now)
+        {
+            claimant.flush = Some(Flush::Releasing);
+            self.notes.push_back(note(session, Fact::Release(FLUSHED)));
+        }
+    }
+
+    /// Whether the records may have the session's claim on [`FLUSHED`].
+    pub(crate) fn is_flushed(&self, session: u64) -> bool {
+        let claimant = self.sessions.get(&session);
+        claimant.is_some_and(|it| it.flush.is_some())
+    }
+
+    /// Notes were applied. Some that this node proposed in an earlier term may be among them.
     pub(crate) fn applied(&mut self, notes: &[SessionNote]) {
-        for note in notes {
-            if let Some(Fact::Release(ino)) = note.fact
-                && let Some(claimant) = self.sessions.get_mut(&note.session)
-            {
-                claimant.locks.remove(&ino);
+        for &SessionNote { session, fact } in notes {
+            let Some(claimant) = self.sessions.get_mut(&session) else {
+                continue;
+            };
+            match fact {
+                Some(Fact::Release(ino)) => {
+                    claimant.locks.remove(&ino);
+                }
+                Some(Fact::Claim(FLUSHED)) if claimant.flush.is_none() => {
+                    self.notes.push_back(note(session, Fact::Release(FLUSHED)));
+                }
+                _ => {}
             }
         }
     }
@@ -195,7 +247,10 @@ impl Claims {
                 continue;
             };
             match note.fact {
-                Some(Fact::Claim(ino)) => {
+                Some(Fact::Release(FLUSHED)) if claimant.flush == Some(Flush::Releasing) => {
+                    claimant.flush = None;
+                }
+                Some(Fact::Claim(ino)) if ino != FLUSHED => {
                     claimant.wanted.remove(&ino);
                     claimant.locks.insert(ino, now);
                 }
@@ -210,6 +265,7 @@ impl Claims {
 
     /// The notes may not have committed, and the task ends. Claims and releases keep their order
     /// for the next one. Resets are given up, because a fenced volume must still renew leases.
+    /// Its next leader therefore ignores the recorded silence.
     pub(crate) fn failed(&mut self, notes: Vec<SessionNote>) {
         self.is_writing = false;
         let later = std::mem::take(&mut self.notes);

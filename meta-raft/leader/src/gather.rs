@@ -35,8 +35,9 @@ async fn flushed(
     loop {
         let now = Instant::now();
         let mut left = volume.soft().unstored_among(call, |_| true, now);
-        left.retain(|(session, _)| matters(*session, now));
-        if left.is_empty() || left.iter().any(|(_, mount)| mount.files > 0) || now >= until {
+        left.retain(|(session, mount)| mount.files > 0 || matters(*session, now));
+        let fails = left.iter().any(|(_, mount)| mount.files > 0);
+        if left.is_empty() || fails || now >= until || volume.soft().is_over() {
             return left.into_iter().map(|(_, mount)| mount).collect();
         }
         tokio::time::sleep(LOOK).await;
@@ -98,8 +99,17 @@ impl Stop {
         if !unstored.is_empty() {
             return (stop, unstored);
         }
-        let (_, unstored) = store_all(volume, 0, until).await;
-        (stop, unstored)
+        let call = volume.soft().begin_call(0);
+        let matters = |session: u64, now: Instant| {
+            is_heard(session, now) || !volume.soft().claims.is_flushed(session)
+        };
+        (stop, flushed(volume, call, until, matters).await)
+    }
+
+    /// Whether the term has ended or the volume's role has changed. The stop then holds nothing
+    /// back, and must begin again at the current leader.
+    pub fn is_void(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.soft().is_over())
     }
 
     /// The volume is written elsewhere from now on, and these sessions are about to be told.

@@ -27,6 +27,7 @@ pub(crate) use self::debts::Cached;
 use self::debts::Debts;
 use self::removals::Removals;
 use crate::interest::{Effects, Interest, Told, What, untracked};
+use crate::opens::Opens;
 use crate::outbox::Outbox;
 use crate::soft::sessions::Sessions;
 
@@ -95,7 +96,8 @@ impl Grants {
     }
 
     /// Records what a response gives `session`.
-    pub(crate) fn grant(&mut self, session: u64, told: Told, post: Post<'_>) {
+    pub(crate) fn grant(&mut self, session: u64, told: Told, opens: &Opens, post: Post<'_>) {
+        self.interest.table.spare_open(told.ino, opens);
         let Some((ino, holders)) = self.interest.grant(session, told) else {
             return;
         };

@@ -231,8 +231,8 @@ impl Hub {
         }
     }
 
-    /// Replaces [`INODES_TOLD_MAX`] in later terms, for simulations. Half of it must hold the
-    /// inodes of all responses that are on their way.
+    /// Replaces [`INODES_TOLD_MAX`] in later terms, for simulations. A third of it must hold
+    /// the inodes of all responses that are on their way.
     pub fn set_tracked_inodes_max(&self, max: NonZeroUsize) {
         *self.shared.tracked_max.lock() = max;
     }
@@ -317,12 +317,18 @@ impl Hub {
         let grace = Grace::new(known.iter().copied(), began, self.shared.timings.timeout);
         let mut soft = Soft::new(&known, grace, *self.shared.tracked_max.lock());
         soft.of_mirror(mirror.is_some());
-        if mirror.is_none() {
-            records.snapshot_view(|view| {
-                // No lock may be granted before it is known whether it needs a claim.
-                soft.saw_settings(query::settings(view, id)?);
-                soft.inherit(view, id, &self.shared.timings, was_led_here)
-            })?;
+        // No lock may be granted before it is known whether it needs a claim.
+        soft.saw_settings(records.snapshot_view(|view| query::settings(view, id))?);
+        if let Some(mirror) = &mirror {
+            soft.claims.frozen.extend(&known);
+            soft.saw_role(mirror);
+        } else {
+            let timings = &self.shared.timings;
+            records.snapshot_view(|view| soft.inherit(view, id, timings, was_led_here))?;
+        }
+        if records.volume(id).is_some_and(|it| it.fence.is_some()) {
+            // The last leader may have heard sessions while the fence store let it record nothing.
+            soft.excuse(began);
         }
         let made = Arc::new(VolumeSessions {
             id,

@@ -18,8 +18,8 @@ const RETURNED_MAX: usize = 1 << 20;
 /// Of one volume.
 #[derive(Default)]
 pub(crate) struct Recalls {
-    /// Asked for and not returned, and who waits for that.
-    asked: HashMap<Grant, Vec<oneshot::Sender<()>>>,
+    /// By session: asked for and not returned, and who waits for that.
+    asked: HashMap<u64, HashMap<Grant, Vec<oneshot::Sender<()>>>>,
     /// Returned and not logged, with the seq by which all that was answered under them had taken effect.
     returned: HashMap<Grant, u64>,
     /// By session: its grants up to this number are over.
@@ -50,8 +50,9 @@ impl Recalls {
     /// Notes who waits for a hold, or for the answer to a recall of all. `true`: its session has yet to be asked.
     pub(crate) fn ask(&mut self, hold: Grant) -> (Returned, bool) {
         let (waiter, returned) = oneshot::channel();
-        let is_asked = self.asked.contains_key(&hold);
-        let waiters = self.asked.entry(hold).or_default();
+        let asked = self.asked.entry(hold.session).or_default();
+        let is_asked = asked.contains_key(&hold);
+        let waiters = asked.entry(hold).or_default();
         // Those that gave up since (their streams ended) make room.
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(waiter);
@@ -60,22 +61,22 @@ impl Recalls {
 
     /// What a session has yet to return.
     pub(crate) fn asked_of(&self, session: u64) -> impl Iterator<Item = Grant> {
-        let asked = self.asked.keys().copied();
-        asked.filter(move |hold| hold.session == session)
+        let asked = self.asked.get(&session).into_iter();
+        asked.flat_map(|asked| asked.keys().copied())
     }
 
     /// Whether somebody waits for a hold of this session.
     pub(crate) fn is_waited_for(&self, session: u64) -> bool {
-        self.queries.is_waited_for(session)
-            || self.asked.iter().any(|(hold, waiters)| {
-                hold.session == session && waiters.iter().any(|waiter| !waiter.is_closed())
-            })
+        let asked = self.asked.get(&session).into_iter();
+        let mut waiters = asked.flat_map(|asked| asked.values().flatten());
+        self.queries.is_waited_for(session) || waiters.any(|waiter| !waiter.is_closed())
     }
 
     /// A recall is answered: who waits goes on. Whether there was one.
     pub(crate) fn answered(&mut self, hold: Grant) -> bool {
         let was_queried = self.queries.end(hold);
-        self.asked.remove(&hold).is_some() || was_queried
+        let asked = self.asked.get_mut(&hold.session);
+        asked.is_some_and(|asked| asked.remove(&hold).is_some()) || was_queried
     }
 
     /// A hold that the records name is returned, at seq `at`.
@@ -107,7 +108,7 @@ impl Recalls {
 
     /// Nobody waits for the session any more.
     pub(crate) fn end_session(&mut self, session: u64) {
-        self.asked.retain(|hold, _| hold.session != session);
+        self.asked.remove(&session);
         self.queries.end_session(session);
         self.passed_over.remove(&session);
     }

@@ -167,6 +167,8 @@ pub struct Soft {
     full: bool,
     /// See [`Soft::begin_stop`].
     stops: usize,
+    /// The first call that was made after delegations had stopped.
+    stop_call: u64,
     locks: LockTable,
     grace: Grace,
     /// Orphans still rest: see [`Soft::look`].
@@ -212,6 +214,7 @@ impl Soft {
             stopped: false,
             full: false,
             stops: 0,
+            stop_call: 0,
             knows_holders: false,
             locks: LockTable::default(),
             grace,

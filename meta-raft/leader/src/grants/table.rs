@@ -10,6 +10,7 @@ use std::num::NonZeroUsize;
 use lru::LruCache;
 
 use crate::interest::What;
+use crate::opens::Opens;
 
 /// The bits of [`What`].
 const KINDS: usize = 5;
@@ -250,18 +251,36 @@ impl<U: Default> Table<U> {
         evicted
     }
 
-    /// A grant adds at most one row and one block, so one eviction is enough.
-    fn make_room(&mut self, ino: u64) -> Option<(u64, Holders)> {
+    /// Keeps the next grant of `ino` from evicting an open file, whose clients would ask again at
+    /// once. At most a quarter of the rows are spared, so evictions stay cheap and new rows last.
+    pub(crate) fn spare_open(&mut self, ino: u64, opens: &Opens) {
+        let Some(rows) = self.full_rows(ino) else {
+            return;
+        };
+        while opens.held() <= rows.len() / 4
+            && let Some((&oldest, _)) = rows.peek_lru()
+            && opens.is_held(oldest)
+        {
+            rows.promote(&oldest);
+        }
+    }
+
+    /// The rows of which one has to go for a grant of `ino`.
+    fn full_rows(&mut self, ino: u64) -> Option<&mut LruCache<u64, Row<U>>> {
         let is_new = self.shared.get(&ino).is_none() && !self.private.contains(&ino);
         let (private, is_full) = (self.private.len(), self.len() >= self.rows_max);
-        let rows = if is_new && (private >= PRIVATE_MAX || is_full && private > self.rows_max / 2) {
-            &mut self.private
+        if is_new && (private >= PRIVATE_MAX || is_full && private > self.rows_max / 2) {
+            Some(&mut self.private)
         } else if is_new && is_full || self.blocks >= BLOCKS_MAX {
-            &mut self.shared
+            Some(&mut self.shared)
         } else {
-            return None;
-        };
-        let (evicted, row) = rows.pop_lru()?;
+            None
+        }
+    }
+
+    /// A grant adds at most one row and one block, so one eviction is enough.
+    fn make_room(&mut self, ino: u64) -> Option<(u64, Holders)> {
+        let (evicted, row) = self.full_rows(ino)?.pop_lru()?;
         self.blocks -= row.blocks.len();
         Some((evicted, row.holders(&self.slots, What::ANY)))
     }

@@ -38,7 +38,8 @@ impl Scene {
 
     fn grant(&mut self, session: u64, ino: u64, what: What) {
         let post = self.sessions.post(Position::START, self.now);
-        self.grants.grant(session, Told { ino, what }, post);
+        self.grants
+            .grant(session, Told { ino, what }, &Opens::default(), post);
     }
 
     fn change(&mut self, by: u64, inos: &[u64]) -> Barrier {

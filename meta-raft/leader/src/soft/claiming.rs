@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{ALL_HOLDS, VolumeId};
-use heliofs_proto::v1::Grant;
+use heliofs_proto::v1::{self, Grant};
 use meta_core::claims::{self, Kind};
 use meta_core::{Corruption, View};
 
 use super::Soft;
-use crate::claims::{KEPT_FOR, NEEDS_RESET};
+use crate::claims::{FLUSHED, KEPT_FOR, NEEDS_RESET};
 use crate::hub::SessionTimings;
 use crate::outbox::LEASE_SLACK;
 
@@ -64,14 +64,30 @@ impl Soft {
             }
         }
         for claim in all(Kind::Lock)? {
-            if self.knows(claim.session) {
-                let began = self.began();
+            if !self.knows(claim.session) {
+                continue;
+            }
+            let began = self.began();
+            if claim.ino != FLUSHED {
                 self.claims.inherit(claim.session, claim.ino, began);
+            } else if of_this_cluster {
+                // The promotion is probably about to be requested from this leader.
+                self.claims.inherit_flush(claim.session, began + KEPT_FOR);
+            } else {
+                self.claims.inherit_flush(claim.session, began);
+                self.claims.release_flush(claim.session, began);
             }
         }
         self.survey.current = claims::survey(view, volume)?;
         self.survey.is_outdated = self.survey.current.is_some() && !of_this_cluster;
         Ok(())
+    }
+
+    /// Lets frozen sessions lock again, unless the volume is handed over and may be taken back.
+    pub(crate) fn saw_role(&mut self, mirror: &v1::MirrorOf) {
+        if !mirror.was_handed_over() || mirror.sealed || mirror.superseded {
+            self.claims.frozen.clear();
+        }
     }
 
     /// Queues the notes that time has made necessary.
@@ -91,6 +107,11 @@ impl Soft {
             self.claims.silent(id, silence, step);
             if self.grace.is_awaited(id) {
                 continue;
+            }
+            if self.stops == 0 {
+                self.claims.release_flush(id, now);
+            } else if known.storing.has_flushed(self.stop_call) {
+                self.claims.record_flush(id, now);
             }
             let kept_for = if silence < lapse {
                 KEPT_FOR

@@ -37,7 +37,8 @@ impl Soft {
             }
             _ => known.facts.takes_leases,
         };
-        takes && self.has_holders() && !self.full && self.stops == 0 && !is_wanted(ALL_HOLDS)
+        let is_stopped = self.stops > 0 || self.claims.is_flushed(session);
+        takes && self.has_holders() && !self.full && !is_stopped && !is_wanted(ALL_HOLDS)
     }
 
     /// Whether the volume's records name holders that count here. A mirror's are the source's.

@@ -43,7 +43,8 @@ impl Soft {
             && !self.may_have_changed(position, is_concerned);
         if is_granted {
             let (what, post) = (What::LEASE, self.sessions.post(self.seen, now));
-            self.grants.grant(session, Told { ino, what }, post);
+            self.grants
+                .grant(session, Told { ino, what }, &self.opens, post);
             if let Some(file) = file.filter(|_| !self.mirror) {
                 self.grants.removals.leased(file.parent, ino, now);
             }

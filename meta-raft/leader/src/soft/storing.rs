@@ -17,6 +17,12 @@ pub(super) struct Storing {
     answer: v1::Stored,
 }
 
+impl Storing {
+    pub(super) fn has_flushed(&self, call: u64) -> bool {
+        self.answer.call >= call.max(1) && self.answer.files == 0
+    }
+}
+
 impl Session {
     fn may_hold_back(&self) -> bool {
         self.may_hold() || self.facts.lacks_versions
@@ -62,9 +68,7 @@ impl Soft {
         let mut unstored = Vec::new();
         for (id, known) in self.sessions.iter_mut() {
             // A mount that fails after it has flushed costs nothing. A new stream is asked again.
-            let answer = &known.storing.answer;
-            let has_flushed = answer.call >= call.max(1) && answer.files == 0;
-            if has_flushed || !known.may_hold_back() || !wanted(*id) {
+            if known.storing.has_flushed(call) || !known.may_hold_back() || !wanted(*id) {
                 continue;
             }
             let Some((_, outbox)) = &known.stream else {
@@ -112,6 +116,7 @@ impl Soft {
         self.stops += 1;
         // Nobody waits for these in the way that has a silent session passed over.
         drop(self.recall_all(0, ALL_HOLDS));
+        self.stop_call = self.calls + 1;
     }
 
     /// See [`Soft::begin_stop`].

@@ -72,7 +72,7 @@ impl Soft {
         if by.is_some() {
             let (session, post) = (command.session, self.sessions.post(position, now));
             for told in reads::told_by_mutation(command, reply) {
-                self.grants.grant(session, told, post);
+                self.grants.grant(session, told, &self.opens, post);
                 if repeated {
                     self.grants
                         .invalidate(session, everything(told.ino, told.what), post);
@@ -254,7 +254,7 @@ impl Soft {
         let mut changed_at = |seq: u64, message: v1::Invalidation| changes.push((seq, message));
         let forgotten = self.has_forgotten(position);
         for told in told {
-            self.grants.grant(session, *told, post);
+            self.grants.grant(session, *told, &self.opens, post);
             if forgotten {
                 // What changed since is not known any more: everything may have, at once after what a stream is shown.
                 changed_at(position.seq + 1, everything(told.ino, told.what));

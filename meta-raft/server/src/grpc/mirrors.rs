@@ -415,6 +415,9 @@ impl AdminService {
         if mirror.is_none() {
             tokio::select! {
                 (stop, unstored) = Stop::begin(sessions, now + wait) => {
+                    if stop.is_void() {
+                        return Err(status::not_leader(self.ctx.leadership.borrow().other_leader()));
+                    }
                     return Ok((Some(stop), unstored));
                 }
                 // From then on no mount can flush and no session expires, so waiting is futile.

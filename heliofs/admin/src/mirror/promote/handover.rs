@@ -106,8 +106,21 @@ pub(super) async fn hand_over(
         hand_over: true,
         ..v1::DemoteVolumeRequest::default()
     };
-    let demoted = source.cluster.demote_volume_within(demote, timeout);
-    let demoted = demoted.await.map_err(|error| match error {
+    let (cluster, began) = (&source.cluster, Instant::now());
+    let demoted = loop {
+        let left = timeout.saturating_sub(began.elapsed());
+        let demoted = cluster.demote_volume_within(demote.clone(), left).await;
+        // A call that has waited long for mounts has no time left to find the next leader.
+        let lost_leader = matches!(
+            demoted,
+            Err(ClusterError::NoNode { .. } | ClusterError::NoLeader { .. })
+        );
+        if !lost_leader || began.elapsed() >= timeout {
+            break demoted;
+        }
+        cluster.get_volume(&source.volume).await.map_err(dead)?;
+    };
+    let demoted = demoted.map_err(|error| match error {
         // Perhaps to the mirror that is to be promoted, under another address, by a command that was broken off.
         error @ ClusterError::Invalid(_) if was_handed_over => {
             Error::from(error).hint(way_back(source))

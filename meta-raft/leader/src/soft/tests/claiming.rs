@@ -9,6 +9,7 @@ use meta_core::{Corruption, View};
 
 use super::*;
 use crate::claims::KEPT_FOR;
+use crate::gather::Stop;
 use crate::grants::Cached;
 use crate::hub::{Hub, SessionTimings, VolumeSessions};
 use crate::interest::tests::entry;
@@ -16,8 +17,9 @@ use crate::interest::tests::entry;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The records of a volume with two sessions.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Log {
+    volume: v1::Volume,
     records: BTreeMap<Bytes, Bytes>,
     sessions: [u64; 2],
     time: i64,
@@ -119,7 +121,7 @@ impl crate::Records for Log {
     fn volumes(&self) -> Vec<v1::Volume> {
         vec![v1::Volume {
             id: 1,
-            ..Default::default()
+            ..self.volume.clone()
         }]
     }
 
@@ -401,4 +403,105 @@ fn an_inherited_survey_frees_its_closed_orphans_although_another_session_is_abse
     assert!(reaped().is_empty());
     let _ = volume.soft().end_session(dead, now);
     assert_eq!(reaped(), [closed]);
+}
+
+#[test]
+fn a_source_that_may_take_the_volume_back_grants_no_lock_that_it_cannot_record() {
+    let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    let mut mirror = v1::MirrorOf {
+        handed_over: true,
+        load: 1,
+        ..Default::default()
+    };
+    log.volume.mirror = Some(mirror.clone());
+    let (sessions, (_hub, volume)) = (log.sessions, log.lead());
+    let mut soft = volume.soft();
+    let _frames = sessions.map(|session| resume(&mut soft, session, &[], now));
+    assert!(
+        soft.lock(ticket(sessions[0], 1), &lock_of(7), now)
+            .is_none()
+    );
+    for (sealed, held) in [(false, 0), (true, 1)] {
+        mirror.sealed = sealed;
+        soft.saw_role(&mirror);
+        let _ = soft.look(now);
+        assert_eq!(soft.locks.held(sessions[0]), held);
+    }
+}
+
+#[test]
+fn a_session_that_was_heard_during_a_fence_outage_gets_its_whole_timeout() {
+    let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    log.volume.fence = Some(v1::FenceStore::default());
+    let (mut soft, later) = (log.elect(now), now + 20 * SECOND);
+    log.tick(&mut soft, later);
+    resume(&mut soft, log.sessions[0], &[], later);
+    let notes = soft.claims.take_notes();
+    soft.claims.failed(notes);
+    let (_hub, volume) = log.lead();
+    let mut soft = volume.soft();
+    let end = soft.began() + TIMEOUT;
+    assert!(soft.expired(end - SECOND, TIMEOUT).is_empty());
+    assert_eq!(soft.expired(end, TIMEOUT).len(), 2);
+}
+
+#[test]
+fn a_scan_does_not_evict_open_files_and_they_do_not_grow_the_table() {
+    let (mut soft, _frames) = one(Instant::now());
+    for ino in 1..1000 {
+        if ino <= 25 || ino > 500 {
+            soft.open(1, ino).unwrap();
+        }
+        soft.tell(101, Position::START, &told(ino, What::CONTENT), &mut None);
+        let table = &soft.grants.interest.table;
+        assert!(table.len() <= 100);
+        assert!(ino != 500 || (1..=25).all(|open| table.get(1, open) == What::CONTENT));
+    }
+}
+
+#[tokio::test]
+async fn a_flush_for_a_promotion_counts_at_later_leaders_until_delegations_resume() {
+    async fn awaited(log: &Log) -> usize {
+        let (_hub, volume) = log.clone().lead();
+        Stop::begin(&volume, Instant::now()).await.1.len()
+    }
+    let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    let (mut soft, session) = (log.elect(now), log.sessions[0]);
+    let facts = ClientFacts {
+        takes_leases: true,
+        stores_when_asked: true,
+        ..Default::default()
+    };
+    let mut frames = attach_as(&mut soft, session, facts, now);
+    let _ = soft.settle(session, now);
+    soft.begin_stop();
+    soft.return_lease(session, next(&mut frames).await.recalls[0]);
+    let call = soft.begin_call(0);
+    assert_eq!(soft.unstored(call, now).len(), 2);
+    log.tick(&mut soft, now);
+    assert_eq!(awaited(&log).await, 2);
+    let stored = v1::Stored {
+        call,
+        ..Default::default()
+    };
+    soft.stored(session, stored);
+    log.tick(&mut soft, now);
+
+    let mut soft = log.elect(now);
+    resume(&mut soft, session, &[], now);
+    log.tick(&mut soft, now);
+    assert_eq!(awaited(&log).await, 1);
+    soft.review_claims(&SessionTimings::default(), now + KEPT_FOR);
+    assert!(!soft.may_hold_file(session, 7));
+    log.tick(&mut soft, now + KEPT_FOR);
+    assert!(soft.may_hold_file(session, 7));
+    assert_eq!(awaited(&log).await, 2);
+}
+
+#[tokio::test]
+async fn a_deposed_leader_stops_waiting_for_a_promotion() {
+    let (hub, volume) = Log::new(meta_core::claims::CORE_LEVEL).lead();
+    hub.end("");
+    let begun = Stop::begin(&volume, Instant::now() + 3600 * SECOND).now_or_never();
+    assert!(begun.unwrap().0.is_void());
 }
