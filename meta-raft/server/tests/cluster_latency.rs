@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1::{self, FileKind, command, local_command, log_item::Item};
 use meta_server::proposer::{LocalReply, Proposed};
+use meta_server::raft::admin::Joining;
 use meta_server::{Node, NodeConfig};
 use tempfile::TempDir;
 
@@ -62,11 +63,8 @@ async fn one_thread_creates_on_three_nodes() {
     for node in &nodes[1..] {
         let (id, store) = (node.context().node_id, node.context().store_uuid);
         let address = node.local_addr().to_string();
-        leader
-            .raft()
-            .add_known_node(id, &address, store)
-            .await
-            .unwrap();
+        let raft = leader.raft();
+        while raft.add_known_node(id, &address, store).await.unwrap() != Joining::Votes {}
     }
     let proposer = leader.context().proposer.clone();
     let create_volume = v1::VolumeCreate {

@@ -39,8 +39,6 @@ const JOIN_WAIT: Duration = Duration::from_secs(2);
 const CHANGE_WAIT: Duration = Duration::from_secs(2);
 /// … and looks this often.
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);
-/// One that lacks so few entries gets them while it becomes a voter.
-const CAUGHT_UP: u64 = 1000;
 /// A flush and a checkpoint.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -231,8 +229,7 @@ impl RaftAdmin {
         if id.0 == self.identity.node {
             return Ok(Joining::Votes);
         }
-        let last = self.last_log_index();
-        self.until_it_lacks(0, || self.lacks(id.0, last)).await
+        self.until_caught_up(id).await
     }
 
     /// Adds the node at `address` (`host:port`): it becomes a learner, catches up, and then votes. Repeating it continues, and is
@@ -288,8 +285,7 @@ impl RaftAdmin {
                 self.change_members(learner, true).await?;
             }
         }
-        let lacks = || self.lacks(id.0, self.last_log_index());
-        let joining = self.until_it_lacks(CAUGHT_UP, lacks).await?;
+        let joining = self.until_caught_up(id).await?;
         if joining == Joining::Votes {
             let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id.0]));
             self.change_members(voters, true).await?;
@@ -297,17 +293,16 @@ impl RaftAdmin {
         Ok(joining)
     }
 
-    /// Waits until what a member lacks is `enough` or less, for [`JOIN_WAIT`] at most.
-    async fn until_it_lacks(
-        &self,
-        enough: u64,
-        lacks: impl Fn() -> u64,
-    ) -> Result<Joining, AdminError> {
+    /// Waits until a member has every entry that the leader has now, for [`JOIN_WAIT`] at most.
+    async fn until_caught_up(&self, id: NodeId) -> Result<Joining, AdminError> {
+        // The metrics may not show the last commit yet.
+        let applied = self.state.applied().0.map(|it| it.index);
+        let last = self.last_log_index().max(applied);
         let until = tokio::time::Instant::now() + JOIN_WAIT;
         let mut metrics = self.raft.metrics();
         loop {
-            let behind = lacks();
-            if behind <= enough {
+            let behind = self.lacks(id.0, last);
+            if behind == 0 {
                 return Ok(Joining::Votes);
             }
             match tokio::time::timeout_at(until, metrics.changed()).await {

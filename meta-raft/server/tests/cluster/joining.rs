@@ -64,8 +64,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     timeout(3 * SOON, reached).await.expect(what);
 }
 
-/// Stores a little over 32 MiB that do not compress, in so many entries that an empty node remains
-/// a learner.
+/// Stores a little over 32 MiB that do not compress.
 async fn fill(cluster: &Cluster, volume: VolumeId) {
     for n in 0..550 {
         let created = cluster.create(volume, &n.to_string()).await;
@@ -140,8 +139,8 @@ async fn complete(cluster: &Cluster, volume: VolumeId, relay: &Relay, address: &
         position(2) == position(1)
     })
     .await;
-    let added = cluster.nodes[&1].raft().add_node(NodeId(2), address).await;
-    assert!(added.unwrap() == Joining::Votes);
+    let raft = cluster.nodes[&1].raft();
+    while raft.add_node(NodeId(2), address).await.unwrap() != Joining::Votes {}
     cluster.all_equal(volume).await;
 }
 
@@ -184,4 +183,15 @@ async fn an_empty_node_resumes_its_snapshot_after_a_lost_connection_and_a_restar
     // Each cut wastes at most what is in flight. Starting over twice would take 56 MiB.
     let carried = relay.bytes.load(SeqCst);
     assert!(carried < (36 + 2 * 8) * MIB, "{carried}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_lacks_only_a_few_entries_does_not_vote() {
+    let cluster = Cluster::new(1, |_| {}).await;
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    let raft = cluster.nodes[&1].raft();
+    let added = timeout(3 * SOON, raft.add_known_node(NodeId(2), &address, [2; 16])).await;
+    assert_ne!(added.unwrap().unwrap(), Joining::Votes);
+    cluster.volume("v").await;
 }
