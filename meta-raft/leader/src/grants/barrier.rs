@@ -81,6 +81,8 @@ impl Barrier {
             let known = Arc::make_mut(self.0.get_or_insert_default());
             let key = (span.session, span.cause);
             let known = known.entry(key).or_insert_with(|| span.clone());
+            // A reader that has answered everything may get a new set for its next recall.
+            known.unanswered.clone_from(&span.unanswered);
             known.first = known.first.min(span.first);
             known.last = known.last.max(span.last);
             known.expires = known.expires.max(span.expires);
@@ -107,6 +109,32 @@ impl Barrier {
             let answered = unanswered.wait_for(|it| span.is_answered(it));
             // Expiry ends the wait just as well.
             drop(tokio::time::timeout_at(span.expires.into(), answered).await);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_recall_is_awaited_although_the_readers_earlier_set_is_answered() {
+        let (mut barrier, now) = (Barrier::default(), Instant::now());
+        for number in [1, 2] {
+            let span = Span {
+                session: 1,
+                cause: Cause::Change,
+                first: number,
+                last: number,
+                expires: now + Duration::from_secs(1),
+                unanswered: Unanswered::new(BTreeSet::from([number])),
+            };
+            barrier.add([&span], now);
+            assert!(barrier.is_pending(now));
+            span.unanswered.send_modify(BTreeSet::clear);
+            assert!(!barrier.is_pending(now));
         }
     }
 }
