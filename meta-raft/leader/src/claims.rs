@@ -54,8 +54,9 @@ pub(crate) struct Claims {
     unknown: HashSet<u64>,
     /// The claims of those that have not come back, by inode and session.
     inherited: BTreeSet<(u64, u64)>,
-    /// Sessions whose claims cannot change now, but count again if the volume is taken back.
-    pub(crate) frozen: HashSet<u64>,
+    /// If the volume was ever taken back: a number that no inode has, and that differs each time.
+    /// A claim on it says that the session has claimed the locks that it got before.
+    pub(crate) take_back_mark: Option<u64>,
     notes: VecDeque<SessionNote>,
     is_writing: bool,
 }

@@ -319,10 +319,8 @@ impl Hub {
         soft.of_mirror(mirror.is_some());
         // No lock may be granted before it is known whether it needs a claim.
         soft.saw_settings(records.snapshot_view(|view| query::settings(view, id))?);
-        if let Some(mirror) = &mirror {
-            soft.claims.frozen.extend(&known);
-            soft.saw_role(mirror);
-        } else {
+        if mirror.is_none() {
+            soft.claims.take_back_mark = records.taken_back(id)?.map(|index| u64::MAX - index);
             let timings = &self.shared.timings;
             records.snapshot_view(|view| soft.inherit(view, id, timings, was_led_here))?;
         }

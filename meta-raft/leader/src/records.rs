@@ -20,6 +20,11 @@ pub trait Records: Send + Sync + 'static {
     /// One volume.
     fn volume(&self, volume: VolumeId) -> Option<v1::Volume>;
 
+    /// The index of the last log entry that took back a demotion or a handover of the volume.
+    fn taken_back(&self, _volume: VolumeId) -> Result<Option<u64>, Corruption> {
+        Ok(None)
+    }
+
     /// Says of the extents in these answers which of their segments lie in another region's bucket only.
     fn tell_elsewhere(
         &self,

@@ -181,6 +181,10 @@ impl Records for State {
         Self::volume(self, volume)
     }
 
+    fn taken_back(&self, volume: VolumeId) -> Result<Option<u64>, Corruption> {
+        self.last_take_back(volume)
+    }
+
     fn tell_elsewhere(
         &self,
         volume: VolumeId,

@@ -34,9 +34,6 @@ pub(super) async fn run(leader: Arc<Leader>) {
             }
         }
         for volume in leader.hub.volumes() {
-            if let Some(mirror) = leader.records().mirror(volume.id) {
-                volume.soft().saw_role(&mirror);
-            }
             let (wake, mut expired, overdue) = {
                 let now = Instant::now();
                 let mut soft = volume.soft();

@@ -1,9 +1,10 @@
 //! Keeps the [claims](crate::claims) in step with the sessions and their locks.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{ALL_HOLDS, VolumeId};
-use heliofs_proto::v1::{self, Grant};
+use heliofs_proto::v1::Grant;
 use meta_core::claims::{self, Kind};
 use meta_core::{Corruption, View};
 
@@ -45,17 +46,25 @@ impl Soft {
         // No session ends before a lease of the last leader can have expired.
         let silence_max = timings.timeout.saturating_sub(2 * timings.lease);
         let position = crate::reads::position(view, volume)?.unwrap_or_default();
+        // A demoted volume grants locks and hears sessions, but records neither.
+        let (locks, mark) = (all(Kind::Lock)?, self.claims.take_back_mark);
+        let marks = locks.iter().filter(|it| Some(it.ino) == mark);
+        let marked: HashSet<u64> = marks.map(|it| it.session).collect();
+        let is_current =
+            |session: u64| of_this_cluster && (mark.is_none() || marked.contains(&session));
+        let mut are_all_current = of_this_cluster;
         for record in all(Kind::Silence)? {
             let Some(known) = self.sessions.get_mut(record.session) else {
                 continue;
             };
             let silence = Duration::from_millis(record.silent_ms);
-            if of_this_cluster {
+            are_all_current &= is_current(record.session);
+            if is_current(record.session) {
                 known.silent_before = silence.min(silence_max);
             }
             if record.epoch == u64::from(position.epoch.0) {
                 self.claims.indexed(record.session, silence);
-                if of_this_cluster {
+                if is_current(record.session) {
                     self.claims.trust(record.session);
                 }
             } else {
@@ -63,7 +72,7 @@ impl Soft {
                     .indexed(record.session, silence.max(NEEDS_RESET));
             }
         }
-        for claim in all(Kind::Lock)? {
+        for claim in locks {
             if !self.knows(claim.session) {
                 continue;
             }
@@ -79,15 +88,8 @@ impl Soft {
             }
         }
         self.survey.current = claims::survey(view, volume)?;
-        self.survey.is_outdated = self.survey.current.is_some() && !of_this_cluster;
+        self.survey.is_outdated = self.survey.current.is_some() && !are_all_current;
         Ok(())
-    }
-
-    /// Lets frozen sessions lock again, unless the volume is handed over and may be taken back.
-    pub(crate) fn saw_role(&mut self, mirror: &v1::MirrorOf) {
-        if !mirror.was_handed_over() || mirror.sealed || mirror.superseded {
-            self.claims.frozen.clear();
-        }
     }
 
     /// Queues the notes that time has made necessary.
@@ -107,6 +109,12 @@ impl Soft {
             self.claims.silent(id, silence, step);
             if self.grace.is_awaited(id) {
                 continue;
+            }
+            // Notes commit in order, so this follows the claims above and the reset of its silence.
+            if let Some(mark) = self.claims.take_back_mark
+                && !self.survey.is_outdated
+            {
+                self.claims.claim(id, mark, now);
             }
             if self.stops == 0 {
                 self.claims.release_flush(id, now);

@@ -54,9 +54,6 @@ impl Soft {
         if !self.grace.is_over(now) && self.claims.is_in_doubt(lock.ino) {
             return false;
         }
-        if !test && self.knows_claims && self.claims.frozen.contains(&session) {
-            return false;
-        }
         test || !self.has_claims()
             || !lock.wait && self.locks.test(session, lock).is_some()
             || self.claims.claim(session, lock.ino, now)

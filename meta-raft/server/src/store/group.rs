@@ -535,7 +535,7 @@ impl<'e> Group<'_, 'e> {
             Some(Op::VolumeIdFloor(floor)) => Ok(self.volume_id_floor(*floor)),
             Some(Op::MirrorWanted(wanted)) => self.mirror_wanted(&wanted.name),
             Some(Op::VolumeDemote(demote)) if demote.seal => self.seal(index, time, demote),
-            Some(Op::VolumeDemote(demote)) => self.hand_over(demote),
+            Some(Op::VolumeDemote(demote)) => self.hand_over(index, demote),
             Some(Op::MirrorPromote(promote)) => self.promote(index, time, promote),
             Some(Op::SlotCreate(create)) => self.slot_create(time, create),
             Some(Op::SlotReport(report)) => self.slot_report(time, report),

@@ -28,6 +28,7 @@
 //! | `E` volume, segment, ino, offset | nothing: this extent refers to the segment |
 //! | `e` volume | the key of the next extent to add to `E`; empty: all are there; no record: the build has not begun |
 //! | `segment-index` | RaftLogId: the last entry applied by a build that maintains `E` |
+//! | `T` volume | log index (u64) of the last entry that took a demotion back; from feature version 15 on |
 //! | `W` volume | length of the deletion queue, u64 |
 //! | `P` volume, seq | log index (u64), epoch (u32), time (i64), replayed (1, since mirrors): `seq` is the volume's first command in that entry; sparse |
 
@@ -68,11 +69,13 @@ const INCOMING_SUM: u8 = b'i';
 const DIRTY: u8 = b'U';
 const REGIONS: u8 = b'R';
 const BACKUP: u8 = b'B';
+const TAKEN_BACK: u8 = b'T';
 const INDEX: u8 = b'E';
 const INDEX_CURSOR: u8 = b'e';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 19] = [
+const TAGS: [u8; 20] = [
+    TAKEN_BACK,
     INDEX,
     INDEX_CURSOR,
     BACKUP,
@@ -112,6 +115,11 @@ pub fn volume(volume: VolumeId) -> Vec<u8> {
 /// What is known about a volume's other regions.
 pub(super) fn regions(volume: VolumeId) -> Vec<u8> {
     key(REGIONS, volume, &[])
+}
+
+/// When a volume's demotion was last taken back.
+pub(super) fn taken_back(volume: VolumeId) -> Vec<u8> {
+    key(TAKEN_BACK, volume, &[])
 }
 
 /// Where a volume's backup is.

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use heliofs_proto::ids::{ClusterId, Position, SegmentId, UnixNanos, VolumeId};
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1;
-use meta_core::{Sums, query};
+use meta_core::{Corruption, Sums, View, query};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use prost::Message;
 use rocksdb::checkpoint::Checkpoint;
@@ -610,6 +610,19 @@ impl State {
         let (from, _) = local::places(volume);
         let to = local::place(volume, seq.saturating_add(1));
         generation.last_place((from, to)).map_err(io_error)
+    }
+
+    /// The index of the last entry that took back a demotion of the volume.
+    pub(crate) fn last_take_back(&self, volume: VolumeId) -> Result<Option<u64>, Corruption> {
+        let key = local::taken_back(volume);
+        let Some(value) = self.snapshot_view(|view| view.local().get(&key))? else {
+            return Ok(None);
+        };
+        let why = "not a log index";
+        let index = value[..]
+            .try_into()
+            .map_err(|_| Corruption::Record { key, why })?;
+        Ok(Some(u64::from_be_bytes(index)))
     }
 
     /// Forgets places of entries up to `index`, which are purged.

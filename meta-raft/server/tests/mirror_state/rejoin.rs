@@ -187,3 +187,29 @@ fn what_its_bucket_lacks_must_be_where_the_successor_writes() {
         assert_eq!((copies.walk, copies.walks), (1, 1));
     }
 }
+
+#[test]
+fn a_take_back_is_recorded_for_later_leaders_if_the_volume_has_claims() {
+    let level = meta_core::claims::CORE_LEVEL;
+    for core_level in [level - 1, level] {
+        let mut region = Region::new();
+        region.local(local_command::Op::VolumeCreate(v1::VolumeCreate {
+            name: "vol".to_owned(),
+            storage: storage(""),
+            settings: Some(v1::VolumeSettings {
+                core_level,
+                ..Default::default()
+            }),
+            ..Default::default()
+        }));
+        let at = region.head();
+        region.local(demote(false, at));
+        assert_eq!(region.local(demote(true, at)), LocalReply::Replayed(at));
+        let expected = (core_level == level).then_some(region.index);
+        let region = region.restarted();
+        assert_eq!(
+            meta_leader::Records::taken_back(&region.state, VOLUME),
+            Ok(expected)
+        );
+    }
+}

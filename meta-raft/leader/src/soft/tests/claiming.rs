@@ -23,6 +23,7 @@ struct Log {
     records: BTreeMap<Bytes, Bytes>,
     sessions: [u64; 2],
     time: i64,
+    taken_back: Option<u64>,
 }
 
 fn settings(core_level: u32) -> Option<v1::VolumeSettings> {
@@ -127,6 +128,10 @@ impl crate::Records for Log {
 
     fn volume(&self, _: VolumeId) -> Option<v1::Volume> {
         self.volumes().pop()
+    }
+
+    fn taken_back(&self, _: VolumeId) -> Result<Option<u64>, Corruption> {
+        Ok(self.taken_back)
     }
 
     fn tell_elsewhere(
@@ -406,26 +411,31 @@ fn an_inherited_survey_frees_its_closed_orphans_although_another_session_is_abse
 }
 
 #[test]
-fn a_source_that_may_take_the_volume_back_grants_no_lock_that_it_cannot_record() {
+fn after_each_take_back_every_leader_distrusts_a_session_until_its_report_has_committed() {
     let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
-    let mut mirror = v1::MirrorOf {
-        handed_over: true,
-        load: 1,
-        ..Default::default()
+    let [holder, other] = log.sessions;
+    let in_doubt = |log: &Log| {
+        let (_hub, volume) = log.clone().lead();
+        let soft = volume.soft();
+        [7, 8].map(|ino| soft.claims.is_in_doubt(ino))
     };
-    log.volume.mirror = Some(mirror.clone());
-    let (sessions, (_hub, volume)) = (log.sessions, log.lead());
-    let mut soft = volume.soft();
-    let _frames = sessions.map(|session| resume(&mut soft, session, &[], now));
-    assert!(
-        soft.lock(ticket(sessions[0], 1), &lock_of(7), now)
-            .is_none()
-    );
-    for (sealed, held) in [(false, 0), (true, 1)] {
-        mirror.sealed = sealed;
-        soft.saw_role(&mirror);
-        let _ = soft.look(now);
-        assert_eq!(soft.locks.held(sessions[0]), held);
+    let mut soft = log.elect(now);
+    log.tick(&mut soft, now + 20 * SECOND);
+    assert_eq!(in_doubt(&log), [false, false]);
+    for index in [40, 50] {
+        log.taken_back = Some(index);
+        let (_hub, volume) = log.clone().lead();
+        let mut soft = volume.soft();
+        let almost = soft.began() + TIMEOUT - SECOND;
+        assert!(soft.expired(almost, TIMEOUT).is_empty());
+        let _other = resume(&mut soft, other, &[], now);
+        log.tick(&mut soft, now);
+        let _holder = resume(&mut soft, holder, &[lock_of(7)], now);
+        assert_eq!(in_doubt(&log), [true, true]);
+        for at in [now, now + 2 * KEPT_FOR] {
+            log.tick(&mut soft, at);
+            assert_eq!(in_doubt(&log), [true, false]);
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use meta_core::{Sums, keys, query};
 use prost::Message;
 
 use super::copies::begin_walk;
-use super::{Answer, Group, Halt, NO_SUCH_VOLUME, Outcome, Refused, invalid};
+use super::{Answer, ApplyError, Group, Halt, NO_SUCH_VOLUME, Outcome, Refused, invalid};
 use crate::replies::LocalReply;
 use crate::store::deletion_queue::QueueStart;
 use crate::store::digests::Digest;
@@ -167,7 +167,7 @@ impl<'e> Group<'_, 'e> {
     }
 
     /// No command of the volume takes effect from here on; the answer is the position that it stays at.
-    pub(super) fn hand_over(&mut self, demote: &v1::VolumeDemote) -> Answer {
+    pub(super) fn hand_over(&mut self, index: u64, demote: &v1::VolumeDemote) -> Answer {
         let volume = VolumeId(demote.volume);
         let known = self.memory.known(volume)?;
         let position = known.digest.position;
@@ -187,6 +187,7 @@ impl<'e> Group<'_, 'e> {
                     known.record.prefix.clone_from(&mirror.prefix);
                 }
                 known.record.mirror = None;
+                self.record_take_back(index, volume)?;
                 self.drop_incoming(volume);
                 self.put_volume(volume);
                 return Ok(LocalReply::Replayed(position));
@@ -229,6 +230,15 @@ impl<'e> Group<'_, 'e> {
         });
         self.put_volume(volume);
         Ok(LocalReply::Replayed(position))
+    }
+
+    /// Tells every later leader that the sessions may have locks for which they have no claims.
+    fn record_take_back(&mut self, index: u64, volume: VolumeId) -> Result<(), ApplyError> {
+        let settings = query::settings(&self.overlay, volume)?;
+        if settings.is_some_and(|it| it.core_level >= meta_core::claims::CORE_LEVEL) {
+            self.put_local(&local::taken_back(volume), &index.to_be_bytes());
+        }
+        Ok(())
     }
 
     /// The mirror becomes the volume: a new epoch, in which commands take effect.
