@@ -50,10 +50,10 @@ install: build ## Build and install under PREFIX (default /usr/local)
 	@folder=$$(mktemp -d) && packaging/assemble $(CARGO_TARGET_DIR)/release/heliofs $$folder && \
 		PREFIX=$(PREFIX) DESTDIR=$(DESTDIR) $$folder/install.sh && rm -r $$folder
 
-package: ## Build a Debian package and a tarball in dist/ (HELIOFS=PROGRAM skips the build)
+package: ## Build a Debian package, an RPM and a tarball in dist/ (HELIOFS=PROGRAM skips the build)
 	@scripts/setup package
 	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
-	@packaging/package $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
+	@packaging/package $(if $(LOCAL),--local) $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
 
 wheel: ## Build the Python package in dist/
 	@scripts/setup wheel
