@@ -1,5 +1,6 @@
 //! Finds the delegations in a tree from their index, so that work on the tree waits for no other.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,8 @@ use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1::{self, FileKind};
 use meta_core::claims::{self, Claim, Kind};
 use meta_core::query::{self, QueryError};
-use meta_core::{Corruption, View};
+use meta_core::records::{CookieRecord, Record};
+use meta_core::{Corruption, View, keys};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::hub::VolumeSessions;
@@ -15,6 +17,9 @@ use crate::recalls::Returned;
 
 /// Entries of the index that are read before others get the thread.
 const PAGE: usize = 256;
+
+/// A file is looked for among this many entries of a directory, which takes a few milliseconds.
+const NEWEST_MAX: usize = 4096;
 
 /// How often a wait looks for sessions whose lease has ended.
 const LOOK: Duration = Duration::from_millis(100);
@@ -32,16 +37,24 @@ pub(crate) fn found<T>(result: Result<T, QueryError>) -> Result<Option<T>, Corru
 pub(crate) struct Trees {
     volume: VolumeId,
     is_inside: HashMap<u64, bool>,
+    /// The sorted inodes of the newest entries, by directory.
+    newest: HashMap<u64, Vec<u64>>,
+    entries_read: usize,
 }
 
 impl Trees {
     pub(crate) fn new(volume: VolumeId, tops: &[u64]) -> Self {
         let is_inside = tops.iter().map(|top| (*top, true)).collect();
-        Self { volume, is_inside }
+        Self {
+            volume,
+            is_inside,
+            newest: HashMap::new(),
+            entries_read: 0,
+        }
     }
 
     /// The attributes of `ino` if it may be inside. A file records only one of its directories, so
-    /// that is so for every file with several names, and for one whose directory is gone.
+    /// that is so for every file with several names, and for one that is not found there.
     pub(crate) fn find(
         &mut self,
         view: &impl View,
@@ -71,7 +84,30 @@ impl Trees {
         };
         self.is_inside
             .extend(path.into_iter().map(|it| (it, is_inside)));
-        Ok(is_inside.then_some(attr))
+        let is_outside = !is_inside && self.is_in_parent(view, &attr)?;
+        Ok((!is_outside).then_some(attr))
+    }
+
+    /// Whether the recorded parent certainly contains the inode. A file that had several names
+    /// keeps its parent when its name there is removed.
+    fn is_in_parent(&mut self, view: &impl View, attr: &v1::Attr) -> Result<bool, Corruption> {
+        if attr.kind() == FileKind::Directory {
+            return Ok(true);
+        }
+        let inos = match self.newest.entry(attr.parent) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let (from, to) = keys::number_range(self.volume, keys::Tag::Cookie, attr.parent);
+                let mut inos = Vec::new();
+                for (key, value) in view.scan_back(&from, &to, NEWEST_MAX)? {
+                    inos.push(CookieRecord::decode(&key, &value)?.ino.0);
+                }
+                inos.sort_unstable();
+                self.entries_read += inos.len();
+                unknown.insert(inos)
+            }
+        };
+        Ok(inos.binary_search(&attr.ino).is_ok())
     }
 }
 
@@ -117,6 +153,7 @@ impl VolumeSessions {
         loop {
             after = self.records.snapshot_view(|view| {
                 let page = claims::list(view, self.id, Kind::Delegation, only, after, PAGE)?;
+                let pause_at = trees.entries_read + NEWEST_MAX;
                 for claim in page.iter().filter(|it| whose != Whose::AllBut(it.session)) {
                     let kind = if covering.contains(&claim.ino) {
                         Some(FileKind::Directory)
@@ -130,6 +167,9 @@ impl VolumeSessions {
                             is_directory: kind == FileKind::Directory,
                             stands: query::holds(view, self.id, Ino(claim.ino))?[0].is_some(),
                         });
+                    }
+                    if trees.entries_read >= pause_at {
+                        return Ok(Some(*claim));
                     }
                 }
                 Ok::<_, Corruption>(page.get(PAGE - 1).copied())

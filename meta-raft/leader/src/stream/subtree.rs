@@ -155,7 +155,8 @@ impl SessionStream {
         let open = self.volume.soft().open_in_unindexed(self.session);
         let (mut trees, mut below) = (Trees::new(self.volume.id, tops), Vec::new());
         for ino in open {
-            if trees.find(view, ino)?.is_some_and(|attr| attr.held) {
+            let attr = found(query::get_attr(view, self.volume.id, Ino(ino)))?;
+            if attr.is_some_and(|attr| attr.held) && trees.find(view, ino)?.is_some() {
                 below.push(ino);
             }
         }
