@@ -17,7 +17,7 @@ pub struct Grace {
     awaited: HashSet<u64>,
     passed_over: HashSet<u64>,
     began: Instant,
-    /// When the last session came back, or ended.
+    /// When the last session came back.
     settled: Instant,
     timeout: Duration,
 }
@@ -34,13 +34,20 @@ impl Grace {
         }
     }
 
-    /// A session came back, or ended. `true`: it was waited for, and orphans rest once more.
+    /// A session came back. `true`: it was waited for, and orphans rest once more.
     pub fn settle(&mut self, session: u64, now: Instant) -> bool {
         let was_awaited = self.awaited.remove(&session);
         if was_awaited {
             self.settled = now;
         }
         self.hear(session, now) || was_awaited
+    }
+
+    /// A session has ended. It resends nothing, so orphans do not rest again. Otherwise a fleet in
+    /// which sessions keep expiring would never be surveyed. Returns whether it was absent.
+    pub(crate) fn end(&mut self, session: u64) -> bool {
+        let was_awaited = self.awaited.remove(&session);
+        self.passed_over.remove(&session) || was_awaited
     }
 
     /// Others are let in past a session's holds.
@@ -74,7 +81,11 @@ impl Grace {
 
     /// The sessions that have come back have reported all that they have open.
     pub(crate) fn has_rested(&self, now: Instant) -> bool {
-        now >= self.settled + ORPHANS_REST.min(self.timeout)
+        now >= self.rests_until()
+    }
+
+    pub(crate) fn rests_until(&self) -> Instant {
+        self.settled + ORPHANS_REST.min(self.timeout)
     }
 
     /// The sessions that may have files open without having said so.

@@ -89,6 +89,11 @@ impl Orphans {
         self.candidates.pop_first()
     }
 
+    /// `ino` is being reaped out of turn.
+    pub(crate) fn remove(&mut self, ino: u64) {
+        self.candidates.remove(&ino);
+    }
+
     /// Somebody holds it: it comes back with [`Orphans::freed`].
     pub fn hold(&mut self, ino: u64) {
         if self.held.len() < NAMED_MAX {

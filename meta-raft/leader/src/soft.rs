@@ -504,6 +504,7 @@ impl Soft {
         let mut freed = self.opens.end_session(session);
         freed.extend(self.grants.end_leases(session));
         let wake = self.freed(&freed);
+        self.resting |= self.grace.end(session);
         wake.and(self.settle(session, now))
     }
 

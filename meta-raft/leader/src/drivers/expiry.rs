@@ -9,6 +9,7 @@ use meta_core::limits::CORE_LEVEL_CONDITIONS;
 use meta_core::query;
 
 use crate::Leader;
+use crate::soft::Wake;
 
 /// Looks this often, or twenty times per time-out if that is more often.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -42,6 +43,15 @@ pub(super) async fn run(leader: Arc<Leader>) {
                 (wake, expired, soft.overdue(now))
             };
             leader.hub.wake(&volume, wake);
+            let rested = volume.soft().rests_until();
+            if (looked..looked + every).contains(&rested) {
+                // The reaper need not wait for the next tick.
+                let (leader, volume) = (Arc::clone(&leader), Arc::clone(&volume));
+                tokio::spawn(async move {
+                    tokio::time::sleep_until(rested.into()).await;
+                    leader.hub.wake(&volume, Wake::reaper(true));
+                });
+            }
             leader.log_notes(&volume);
             for session in overdue {
                 if knows_conditions(&leader, volume.id) {

@@ -1,9 +1,12 @@
 //! Takes a [survey](crate::survey) while absent sessions hold up the reaper, and gives the reaper
 //! the orphans that it covers once those sessions have ended. A failed step is tried again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::query::{self, PAGE_MAX};
@@ -19,16 +22,35 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Bounds the record. A survey with more open orphans does not outlast its leader.
 const OPEN_MAX: usize = 1 << 16;
 
-/// Runs until dropped.
-pub(super) async fn run(leader: Arc<Leader>) {
+/// Runs until dropped. Volumes take their steps independently, because a proposal may wait for its
+/// volume's fence store.
+pub(crate) async fn run(leader: Arc<Leader>) {
+    let (mut busy, mut steps) = (BTreeSet::<u32>::new(), FuturesUnordered::new());
+    let mut next_look = tokio::time::Instant::now() + LOOK_EVERY;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        for volume in leader.hub.volumes() {
-            if let Err(corruption) = step(&leader, &volume).await {
-                leader.damage.report("orphans", &corruption);
+        tokio::select! {
+            biased;
+            Some(id) = steps.next() => {
+                busy.remove(&id);
+            }
+            () = tokio::time::sleep_until(next_look) => {
+                next_look = tokio::time::Instant::now() + LOOK_EVERY;
+                for volume in leader.hub.volumes() {
+                    if busy.insert(volume.id.0) {
+                        steps.push(serve(&leader, volume));
+                    }
+                }
             }
         }
     }
+}
+
+/// Takes one step, and returns the volume's ID.
+async fn serve(leader: &Leader, volume: Arc<VolumeSessions>) -> u32 {
+    if let Err(corruption) = step(leader, &volume).await {
+        leader.damage.report("orphans", &corruption);
+    }
+    volume.id.0
 }
 
 async fn step(leader: &Leader, volume: &VolumeSessions) -> Result<(), Corruption> {

@@ -57,6 +57,7 @@ impl Soft {
             // A reader says whether it has the file open when it returns its lease.
             self.recall_read_leases(ino, now);
             if !self.grants.is_recalled(ino) && self.opens.begin_reap(ino) {
+                self.orphans.remove(ino);
                 free.insert(ino);
             } else {
                 self.orphans.hold(ino);
@@ -91,6 +92,11 @@ impl Soft {
     /// Nothing may be reaped yet; [`Soft::look`] tells when.
     pub fn rests(&self, now: Instant) -> bool {
         !self.knows_all_opens(now) && self.survey.cleared.is_empty()
+    }
+
+    /// When the sessions that have come back will have reported their open files.
+    pub(crate) fn rests_until(&self) -> Instant {
+        self.grace.rests_until()
     }
 
     /// Whether every session has reported what it has open.

@@ -14,6 +14,8 @@ use crate::grants::Cached;
 use crate::hub::{Hub, SessionTimings, VolumeSessions};
 use crate::interest::tests::entry;
 
+mod fenced;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The records of a volume with two sessions.
@@ -342,6 +344,39 @@ fn an_absent_session_keeps_only_orphans_that_it_can_know() {
     assert_eq!((survey.absent, survey.open), (vec![2], vec![6]));
     resume(&mut soft, 2, &[], now + 5 * SECOND);
     assert!(soft.survey.is_outdated);
+    assert_eq!(soft.begin_reaps(9, now + TIMEOUT), [7]);
+}
+
+#[test]
+fn the_end_of_an_absent_session_delays_neither_a_survey_nor_the_reaper() {
+    let began = Instant::now();
+    let (mut soft, now) = (soft(&[1, 2], began), began + 5 * SECOND);
+    soft.orphans_found([7], false);
+    let _ = soft.end_session(1, now);
+    assert_eq!(soft.begin_survey(1, now).unwrap().absent, [2]);
+    assert!(soft.begin_reaps(9, now).is_empty());
+    assert!(soft.end_session(2, now).reap);
+    assert_eq!(soft.begin_reaps(9, now), [7]);
+}
+
+#[test]
+fn a_file_stays_in_its_tree_when_its_link_elsewhere_is_removed() {
+    let mut log = Log::new(meta_core::claims::CORE_LEVEL);
+    let [top, parent] = ["a", "b"].map(|name| log.make(1, name, FileKind::Directory));
+    let [ino, unrelated] = [top, parent].map(|it| log.make(it, "file", FileKind::File));
+    log.run(Op::Link(v1::Link {
+        ino,
+        parent,
+        name: "link".into(),
+    }));
+    log.run(Op::Unlink(v1::Unlink {
+        parent,
+        name: "link".into(),
+        directory: false,
+    }));
+    let mut trees = crate::delegations::Trees::new(VolumeId(1), &[top]);
+    assert!(trees.find(&log.records, ino).unwrap().is_some());
+    assert!(trees.find(&log.records, unrelated).unwrap().is_none());
 }
 
 #[tokio::test]
