@@ -29,6 +29,22 @@ struct Rounds {
     running: bool,
     /// Callers that arrived while a round was running: it began too early for them.
     waiting: Vec<Waiter>,
+    /// One of them has asked for a round. Until then, they wait for somebody else's.
+    is_requested: bool,
+}
+
+impl Rounds {
+    /// Asks for a round, and returns whether the caller must start the task that runs them.
+    fn request(&mut self) -> bool {
+        self.is_requested = true;
+        !std::mem::replace(&mut self.running, true)
+    }
+
+    /// The callers of the next round. `None`: the task must end.
+    fn begin(&mut self) -> Option<Vec<Waiter>> {
+        self.running = std::mem::take(&mut self.is_requested) && !self.waiting.is_empty();
+        self.running.then(|| std::mem::take(&mut self.waiting))
+    }
 }
 
 /// Rounds that were run, for the metrics.
@@ -111,6 +127,11 @@ impl ReadGate {
     /// Returns once this node's state holds everything that was acknowledged anywhere before the call. Works on the leader
     /// and, by asking it, on followers.
     pub async fn linearizable(&self) -> Result<(), ReadError> {
+        self.linearizable_with(Duration::ZERO).await
+    }
+
+    /// The same, but waits up to `patience` for another caller's round before it asks for one.
+    pub(crate) async fn linearizable_with(&self, patience: Duration) -> Result<(), ReadError> {
         if Bug::StaleReads.is_planted() {
             return Ok(());
         }
@@ -121,20 +142,21 @@ impl ReadGate {
         {
             return outcome;
         }
-        let (waiter, answer) = oneshot::channel();
-        let begin = {
-            let mut rounds = self.shared.rounds.lock();
-            rounds.waiting.push(waiter);
-            !std::mem::replace(&mut rounds.running, true)
-        };
+        let (waiter, mut answer) = oneshot::channel();
+        let stopping = || ReadError::Fatal("the runtime is shutting down".to_owned());
+        self.shared.rounds.lock().waiting.push(waiter);
+        if !patience.is_zero()
+            && let Ok(outcome) = tokio::time::timeout(patience, &mut answer).await
+        {
+            return outcome.map_err(|_| stopping())?;
+        }
+        let begin = self.shared.rounds.lock().request();
         if begin {
             // A task of its own: the round must go on for the others when this caller gives up.
             let shared = self.shared.clone();
             tokio::spawn(async move { shared.run_rounds().await });
         }
-        answer
-            .await
-            .unwrap_or_else(|_| Err(ReadError::Fatal("the runtime is shutting down".to_owned())))
+        answer.await.map_err(|_| stopping())?
     }
 
     /// Runs one round for a health check. No client waits for it, and the metrics do not count it.
@@ -151,14 +173,8 @@ impl ReadGate {
 impl Shared {
     async fn run_rounds(&self) {
         loop {
-            let waiting = {
-                let mut rounds = self.rounds.lock();
-                if rounds.waiting.is_empty() {
-                    rounds.running = false;
-                    return;
-                }
-                std::mem::take(&mut rounds.waiting)
-            };
+            let waiting = self.rounds.lock().begin();
+            let Some(waiting) = waiting else { return };
             let began = Instant::now();
             let outcome = self.round().await;
             if let Some(counts) = self.counts.get() {
@@ -239,6 +255,22 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn patient_callers_share_the_next_round_that_somebody_asks_for() {
+        let mut rounds = Rounds::default();
+        rounds.waiting.push(oneshot::channel().0);
+        assert!(rounds.request());
+        assert_eq!(rounds.begin().unwrap().len(), 1);
+        rounds.waiting.resize_with(3, || oneshot::channel().0);
+        assert!(rounds.begin().is_none());
+        assert!(rounds.request());
+        assert_eq!(rounds.begin().unwrap().len(), 3);
+        rounds.waiting.push(oneshot::channel().0);
+        assert!(!rounds.request(), "the task is still running");
+        assert_eq!(rounds.begin().unwrap().len(), 1);
+        assert!(rounds.begin().is_none());
+    }
 
     #[test]
     fn a_leader_that_slept_does_not_trust_its_lease() {
