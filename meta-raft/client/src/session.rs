@@ -340,6 +340,21 @@ impl Session {
         self.shared().state.lock().welcome.clone()
     }
 
+    /// Waits until [`Session::welcome`] is no longer `known`, or the session has ended. The future
+    /// does not keep the session alive.
+    pub fn welcome_outdated(&self, known: &Arc<v1::Welcome>) -> BoxFuture<'static, ()> {
+        let (shared, known) = (Arc::clone(self.shared()), Arc::clone(known));
+        Box::pin(async move {
+            loop {
+                let welcomed = shared.welcomed.notified();
+                let is_current = Arc::ptr_eq(&shared.state.lock().welcome, &known);
+                if !is_current || shared.ended.run_until_cancelled(welcomed).await.is_none() {
+                    return;
+                }
+            }
+        })
+    }
+
     /// The session's id; does not change on reconnect.
     pub fn id(&self) -> SessionId {
         SessionId(self.welcome().session)

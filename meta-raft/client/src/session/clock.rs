@@ -1,5 +1,6 @@
 //! The task that watches the clock for a session: pings, deadlines of operations, a lost lease, a silent leader.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,11 +18,12 @@ const TICK: Duration = Duration::from_millis(50);
 pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut stopped, mut ended) = (pin!(stop.cancelled()), pin!(shared.ended.cancelled()));
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            () = stop.cancelled() => return,
-            () = shared.ended.cancelled() => return,
+            () = &mut stopped => return,
+            () = &mut ended => return,
         }
         look(&shared);
     }

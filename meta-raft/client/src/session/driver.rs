@@ -55,6 +55,8 @@ pub(super) struct Shared {
     pub(super) leader_silent: Notify,
     /// The owner asks for a new stream.
     pub(super) reconnect: Notify,
+    /// A stream was accepted, and the state has its welcome.
+    pub(super) welcomed: Notify,
     /// No new stream is opened while this is set.
     pub(super) suspended: watch::Sender<bool>,
     /// The driver has ended.
@@ -85,6 +87,7 @@ impl Shared {
             lease_lost: Mutex::new(true),
             leader_silent: Notify::new(),
             reconnect: Notify::new(),
+            welcomed: Notify::new(),
             suspended: watch::Sender::new(false),
             ended: CancellationToken::new(),
             next_line: AtomicU64::new(1),
@@ -544,6 +547,7 @@ impl Driver {
             shared.notify(HolderNotice::Revoked);
         }
         attached.accepted.wake();
+        shared.welcomed.notify_waiters();
         attached
     }
 

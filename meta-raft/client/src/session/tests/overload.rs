@@ -125,6 +125,24 @@ async fn a_slow_leader_gets_one_hello_and_is_left_only_for_a_successor() {
 }
 
 #[tokio::test]
+async fn a_welcome_is_outdated_by_a_reconnect_and_by_the_end_of_the_session() {
+    let (leader, _) = node(None).await;
+    leader.welcomes.add_permits(1);
+    let cluster = cluster_at(&leader, ClusterOptions::default());
+    let session = Session::attach(cluster, options()).await.unwrap();
+    let mut outdated = session.welcome_outdated(&session.welcome());
+    assert!(futures::poll!(&mut outdated).is_pending());
+    leader.welcomes.add_permits(1);
+    session.reconnect();
+    timeout(SOON, outdated).await.unwrap();
+    assert_eq!(session.gone(), None);
+
+    let outdated = session.welcome_outdated(&session.welcome());
+    drop(session);
+    timeout(SOON, outdated).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_mount_waits_for_a_slow_node_that_a_command_gives_up_on() {
     let (leader, _) = node(None).await;
     let limits = ClusterOptions {
