@@ -27,6 +27,11 @@ pub trait Node: Send + Sync {
     /// Ends when the records hold everything that was acknowledged anywhere before the call.
     fn linearizable(&self) -> BoxFuture<'_, Result<(), ReadError>>;
 
+    /// The same for a caller that can wait this long to share a quorum round with others.
+    fn linearizable_with(&self, _patience: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        self.linearizable()
+    }
+
     /// How much longer the lease on the volume's fence marker lasts. `None`: it has no fence store.
     fn fence_left(&self, _volume: VolumeId) -> Option<Duration> {
         None

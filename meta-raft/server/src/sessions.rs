@@ -132,6 +132,13 @@ impl Node for Context {
         Box::pin(self.gate.linearizable())
     }
 
+    fn linearizable_with(
+        &self,
+        patience: std::time::Duration,
+    ) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(self.gate.linearizable_with(patience))
+    }
+
     fn fence_left(&self, volume: VolumeId) -> Option<std::time::Duration> {
         self.proposer.fences().left(volume)
     }

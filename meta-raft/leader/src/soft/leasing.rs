@@ -18,6 +18,10 @@ impl Soft {
         !self.mirror && known.is_some_and(|it| it.name_lifetime.is_some())
     }
 
+    pub(crate) fn session_count(&self) -> usize {
+        self.sessions.iter().len()
+    }
+
     /// Leases `ino` with a response that was read at `position`, unless that may be outdated.
     pub(super) fn grant_read_lease(
         &mut self,

@@ -26,6 +26,11 @@ const RECALLS_MAX: usize = 8;
 /// so, and abandoned reads would pile up during an outage.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
+/// With more sessions than this, a ping waits for a part of the lease to share a round. Otherwise
+/// an idle fleet would keep all nodes busy with one round after another.
+const FEW_SESSIONS: usize = 16;
+const PING_ROUNDS_PER_LEASE: u32 = 50;
+
 /// Requests of one frame that wait for a linearizable round.
 #[derive(Default)]
 pub(super) struct Round {
@@ -155,7 +160,12 @@ impl SessionStream {
         }
         // A command that was committed confirms the leader, too.
         if !self.grant(&mut reads).await? && needs_quorum {
-            leader.node.linearizable().await?;
+            let patience = if round.ping != 0 && volume.soft().session_count() > FEW_SESSIONS {
+                leader.hub.timings().lease / PING_ROUNDS_PER_LEASE
+            } else {
+                Duration::ZERO
+            };
+            leader.node.linearizable_with(patience).await?;
         }
         let (mut waits, mut delayed) = (Vec::new(), Vec::new());
         for response in round.confirmed.drain(..) {
