@@ -18,7 +18,7 @@ pub const CHECK_EVERY: Duration = Duration::from_secs(3);
 /// Longer than an election, so that a change of leader does not take all gateways out of service.
 const RESPOND_WITHIN: Duration = Duration::from_secs(5);
 
-/// How often a session is inspected for a reconnect. This needs no I/O.
+/// How often the successor of an ended session is looked for. This needs no I/O.
 const POLL_SESSION: Duration = Duration::from_millis(100);
 
 /// Why a client cannot serve.
@@ -228,6 +228,10 @@ impl Readiness for Health {
 
 /// Returns once the session has reconnected, or was replaced, since it received `welcome`.
 pub async fn reconnected(session: impl Fn() -> Option<Session>, welcome: &Arc<Welcome>) {
+    let outdated = session().map(|session| session.welcome_outdated(welcome));
+    if let Some(outdated) = outdated {
+        outdated.await;
+    }
     while session().is_some_and(|session| Arc::ptr_eq(&session.welcome(), welcome)) {
         sleep(POLL_SESSION).await;
     }
