@@ -4,50 +4,70 @@
 //! in steps, each of which looks for the first that is left, would walk over all that went before in every step. Of the apply
 //! task alone: only it writes, so that what it knows stays true until it writes there itself.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
 /// Ranges remembered; a file or tree that is taken apart needs one or two.
 const RANGES_MAX: usize = 64;
 
+/// Half-open.
+struct Range {
+    start: Bytes,
+    end: Bytes,
+    /// The value of [`Emptied::learned`] when it last grew.
+    learned: u64,
+}
+
 /// What is known to be empty.
 #[derive(Default)]
 pub(super) struct Emptied {
-    /// Half-open; the longest known come first.
-    ranges: VecDeque<(Bytes, Bytes)>,
+    /// Disjoint and ascending, because every write searches them.
+    ranges: Vec<Range>,
+    learned: u64,
 }
 
 impl Emptied {
-    /// Where a scan from `from` may begin: there is no record before.
-    pub(super) fn skip(&self, from: &[u8]) -> Option<Bytes> {
-        self.ranges
-            .iter()
-            .filter(|(start, end)| start[..] <= *from && *from < end[..])
-            .map(|(_, end)| end.clone())
-            .max()
+    fn containing(&self, key: &[u8]) -> Option<usize> {
+        let at = self.ranges.partition_point(|it| it.end[..] <= *key);
+        (self.ranges.get(at)?.start[..] <= *key).then_some(at)
     }
 
-    /// There is no record in `[from, to)`.
+    /// Where a scan from `from` may begin: there is no record before.
+    pub(super) fn skip(&self, from: &[u8]) -> Option<Bytes> {
+        Some(self.ranges[self.containing(from)?].end.clone())
+    }
+
+    /// There is no record in `[from, to)`, where `from` is less than `to`.
     pub(super) fn learn(&mut self, from: &[u8], to: Bytes) {
-        // The same place, a few steps later.
-        self.ranges
-            .retain(|(start, end)| !(*from <= start[..] && *end <= to));
-        if self.ranges.len() == RANGES_MAX {
-            self.ranges.pop_front();
+        let first = self.ranges.partition_point(|it| it.end[..] <= *from);
+        let beyond = self.ranges.partition_point(|it| it.start < to);
+        self.learned += 1;
+        let mut range = Range {
+            start: Bytes::copy_from_slice(from),
+            end: to,
+            learned: self.learned,
+        };
+        for overlapped in self.ranges.drain(first..beyond) {
+            range.start = std::cmp::min(range.start, overlapped.start);
+            range.end = std::cmp::max(range.end, overlapped.end);
         }
-        self.ranges.push_back((Bytes::copy_from_slice(from), to));
+        self.ranges.insert(first, range);
+        if self.ranges.len() > RANGES_MAX {
+            let oldest = self.ranges.iter().map(|it| it.learned).min();
+            self.ranges.retain(|it| Some(it.learned) != oldest);
+        }
     }
 
     /// A record is about to be written. What lies before it stays empty: a walk of a tree keeps
     /// adding directories just behind those that it has finished.
     pub(super) fn written(&mut self, key: &[u8]) {
-        self.ranges.retain_mut(|(start, end)| {
-            if start[..] <= *key && *key < end[..] {
-                *end = Bytes::copy_from_slice(key);
-            }
-            start < end
-        });
+        let Some(at) = self.containing(key) else {
+            return;
+        };
+        if self.ranges[at].start[..] == *key {
+            self.ranges.remove(at);
+        } else {
+            self.ranges[at].end = Bytes::copy_from_slice(key);
+        }
     }
 
     /// Other records have come in the place of some: nothing is known any more.
@@ -81,6 +101,21 @@ mod tests {
         assert_eq!(emptied.skip(b"c"), None);
         emptied.written(b"b");
         assert!(emptied.is_empty());
+    }
+
+    #[test]
+    fn overlapping_ranges_merge_and_never_hide_a_write() {
+        let mut emptied = Emptied::default();
+        for (from, to) in [(b"m", b"p"), (b"x", b"z"), (b"b", b"f"), (b"e", b"n")] {
+            emptied.learn(from, Bytes::from_static(to));
+        }
+        assert_eq!(emptied.ranges.len(), 2);
+        assert_eq!(emptied.skip(b"c").as_deref(), Some(&b"p"[..]));
+        assert_eq!(emptied.skip(b"q"), None);
+        emptied.written(b"e");
+        assert_eq!(emptied.skip(b"c").as_deref(), Some(&b"e"[..]));
+        assert_eq!(emptied.skip(b"e"), None);
+        assert_eq!(emptied.skip(b"x").as_deref(), Some(&b"z"[..]));
     }
 
     #[test]
