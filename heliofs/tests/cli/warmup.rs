@@ -140,6 +140,25 @@ fn a_proxy_group_is_filled_checked_and_emptied_through_a_mount() {
     warmup("--check").failure(1, "not completely cached");
 }
 
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_symbolic_link_that_is_named_stands_for_its_target() {
+    let (cluster, data) = with_data(1 << 20);
+    let mount = cluster.mount("warm");
+    let warmup = |name: &str, target: &str| {
+        let link = mount.join(name);
+        std::os::unix::fs::symlink(target, &link).unwrap();
+        cluster.run(&["warmup", link.to_str().unwrap()])
+    };
+    let cached = format!("{}.0 MiB in 1 files", data.len() >> 20);
+    for (name, target) in [("file", "data"), ("directory", ".")] {
+        let ran = warmup(name, target).success();
+        assert!(ran.out.contains(&cached), "{ran:?}");
+    }
+    warmup("dangling", "nothing").failure(1, "belongs to a mount");
+    warmup("outside", "/").failure(1, "belongs to a mount");
+}
+
 /// Makes the mount hang up on requests that contain one of `unknown`, as earlier releases do.
 fn pretend_outdated(mount: &Mount, unknown: &'static [&'static str]) {
     let socket = format!("/run/heliofs/{}.sock", mount.process.pid());

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use super::mount::Mount;
 use crate::show::failure::{Outcome, While};
-use crate::target::mounts::local::{Links, Local};
+use crate::target::mounts::local::{Links, Local, not_mounted};
+
+const NEEDS_MOUNT: &str = "a cache belongs to a mount, so name files or directories in one";
 
 pub(super) struct Listed {
     pub(super) path: PathBuf,
@@ -21,7 +23,10 @@ pub(super) struct Listed {
 pub(super) fn list(paths: &[PathBuf]) -> Outcome<Vec<Listed>> {
     let mut open = Vec::new();
     for path in paths {
-        let local = Local::existing(path)?;
+        let found = std::fs::metadata(path).while_(format!("find {}", path.display()));
+        found.map_err(|error| error.hint(NEEDS_MOUNT))?;
+        let local = Local::find(path, Links::Open)?.filter(Local::exists);
+        let local = local.ok_or_else(|| not_mounted(path).hint(NEEDS_MOUNT))?;
         let mut path = local.top;
         path.extend(&local.present);
         open.push(path);

@@ -21,6 +21,8 @@ pub(crate) enum Links {
     Keep,
     /// Its target, if a slash follows the link or the link is not in a volume.
     Follow,
+    /// Its target, as for a program that opens the path.
+    Open,
 }
 
 /// A path in a mount.
@@ -94,7 +96,7 @@ impl Local {
     }
 }
 
-pub(super) fn not_mounted(path: &Path) -> Failure {
+pub(crate) fn not_mounted(path: &Path) -> Failure {
     Failure::new(format!(
         "{} is not in a mount of heliofs on this machine",
         path.display()
@@ -138,6 +140,7 @@ fn split(typed: &Path, links: Links) -> io::Result<(PathBuf, PathBuf)> {
         }
         let keeps_link = is_link
             && depth == 0
+            && links != Links::Open
             && (links == Links::Keep || !has_slash && containing(there)?.is_some());
         let there = match there.parent().zip(there.file_name()) {
             Some((parent, name)) if keeps_link || !is_link => canonical(parent)?.join(name),
