@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use futures::task::AtomicWaker;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::ids::Epoch;
 use heliofs_proto::v1;
@@ -451,7 +450,8 @@ pub(super) fn wake(mut state: parking_lot::MutexGuard<'_, State>) {
 struct Attached {
     peer: String,
     line: u64,
-    accepted: Arc<AtomicWaker>,
+    /// Starts the outgoing half. Dropping it unused closes the stream.
+    accept: Option<oneshot::Sender<()>>,
     hello_opens: Vec<u64>,
     welcome: v1::Welcome,
     frames: Received,
@@ -523,7 +523,7 @@ impl Driver {
     }
 
     /// Makes an accepted stream the session's.
-    fn adopt(&self, attached: Attached) -> Attached {
+    fn adopt(&self, mut attached: Attached) -> Attached {
         let shared = &self.shared;
         let cluster = &shared.region().cluster;
         cluster.learn_peers(&attached.welcome.peers);
@@ -546,7 +546,10 @@ impl Driver {
         if is_revoked {
             shared.notify(HolderNotice::Revoked);
         }
-        attached.accepted.wake();
+        if let Some(accept) = attached.accept.take() {
+            // If the connection is gone already, reading from it will fail.
+            let _: Result<(), ()> = accept.send(());
+        }
         shared.welcomed.notify_waiters();
         attached
     }
@@ -809,8 +812,8 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     };
     let resumes = hello.session != 0;
     let hello_opens = hello.opens.clone();
-    let accepted = Arc::new(AtomicWaker::new());
-    let outgoing = Outgoing::new(shared.clone(), line, accepted.clone(), hello);
+    let (accept, accepted) = oneshot::channel();
+    let outgoing = Outgoing::new(shared.clone(), line, accepted, hello);
     let refused = |status: Status| refusal(&shared, &region.cluster, (&peer, resumes), &status);
     let mut frames = connection(outgoing);
     let first = frames.try_next().await.map_err(refused)?;
@@ -841,7 +844,7 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     Ok(Attached {
         peer,
         line,
-        accepted,
+        accept: Some(accept),
         hello_opens,
         welcome,
         frames,

@@ -3,37 +3,38 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures::Stream;
-use futures::task::AtomicWaker;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::v1;
+use tokio::sync::oneshot;
 
 use super::driver::Shared;
 
 /// The outgoing frames of one attempt to attach: its hello, then, once the attempt was accepted, what is queued. It ends
-/// when another attempt is accepted, when the session leaves (after the farewell) or is over.
+/// when the attempt is abandoned or breaks, when the session leaves (after the farewell) or is over.
 pub struct Outgoing {
     shared: Arc<Shared>,
     line: u64,
-    accepted: Arc<AtomicWaker>,
+    /// `None` once the attempt was accepted or abandoned.
+    accepted: Option<oneshot::Receiver<()>>,
     hello: Option<v1::Hello>,
     said_bye: bool,
 }
 
 impl Outgoing {
-    /// `line` numbers attempts, ascending. `accepted` is woken when this one was.
+    /// `line` numbers attempts, ascending. Dropping the sender of `accepted` abandons this one.
     pub(super) fn new(
         shared: Arc<Shared>,
         line: u64,
-        accepted: Arc<AtomicWaker>,
+        accepted: oneshot::Receiver<()>,
         hello: v1::Hello,
     ) -> Self {
         Self {
             shared,
             line,
-            accepted,
+            accepted: Some(accepted),
             hello: Some(hello),
             said_bye: false,
         }
@@ -54,16 +55,17 @@ impl Stream for Outgoing {
         if this.said_bye {
             return Poll::Ready(None);
         }
-        // Before the look at the state, so that an acceptance in between is not missed.
-        this.accepted.register(context.waker());
-        let mut state = this.shared.state.lock();
-        match state.line() {
-            Some(line) if line == this.line => {}
-            // Another attempt won, or this one broke.
-            _ if state.last_line() >= this.line || state.gone().is_some() => {
+        if let Some(accepted) = &mut this.accepted {
+            let is_abandoned = ready!(Pin::new(accepted).poll(context)).is_err();
+            this.accepted = None;
+            if is_abandoned {
+                // HTTP/2 keeps the stream and its connection open until this half ends too.
                 return Poll::Ready(None);
             }
-            _ => return Poll::Pending,
+        }
+        let mut state = this.shared.state.lock();
+        if state.line() != Some(this.line) {
+            return Poll::Ready(None);
         }
         let confirmed = this.shared.confirmations.take_ready(this.line, context);
         let frame = state.frame(BootInstant::now());

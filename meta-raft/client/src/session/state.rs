@@ -144,7 +144,6 @@ pub(super) struct State {
     /// The latest position that was told.
     pub(super) seen: Position,
     phase: Phase,
-    last_line: u64,
     next_id: u64,
     pending: HashMap<u64, Pending>,
     outbox: VecDeque<Out>,
@@ -195,7 +194,6 @@ impl State {
             ))),
             seen: Position::START,
             phase: Phase::Broken,
-            last_line: 0,
             next_id: 1,
             calls: HashMap::new(),
             pending: HashMap::new(),
@@ -626,7 +624,6 @@ impl State {
         self.welcome = Arc::new(welcome);
         self.phase = Phase::Attached(line);
         self.refused = None;
-        self.last_line = line;
         self.outbox.retain(Out::outlives_stream);
         self.stalled.clear();
         self.parked.clear();
@@ -730,11 +727,6 @@ impl State {
             Phase::Attached(line) | Phase::Leaving(line) => Some(line),
             Phase::Broken | Phase::Gone(_) => None,
         }
-    }
-
-    /// The greatest line that was ever accepted.
-    pub(super) fn last_line(&self) -> u64 {
-        self.last_line
     }
 
     /// Whether the farewell has begun.

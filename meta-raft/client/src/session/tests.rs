@@ -181,6 +181,25 @@ async fn attach(fakes: &[&Fake], options: SessionOptions) -> Session {
     Session::attach(cluster(fakes), options).await.unwrap()
 }
 
+#[tokio::test]
+async fn a_stream_that_was_welcomed_but_is_not_used_is_closed() {
+    struct Declining;
+    impl super::Arrival for Declining {
+        fn arrived(&self, _: &v1::Welcome) -> Result<(), String> {
+            Err("the bucket is unknown".to_owned())
+        }
+    }
+    let mut node = fake().await;
+    let options = SessionOptions {
+        arrival: Some(Arc::new(Declining)),
+        ..options()
+    };
+    assert!(Session::attach(cluster(&[&node]), options).await.is_err());
+    let mut line = node.line().await;
+    let next = tokio::time::timeout(Duration::from_secs(30), line.frame()).await;
+    assert!(next.expect("the client closes the stream").is_none());
+}
+
 fn create(name: &str) -> v1::command::Op {
     v1::command::Op::Create(v1::Create {
         parent: 1,
