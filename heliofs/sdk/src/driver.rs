@@ -51,6 +51,7 @@ pub(crate) struct Context {
     pub(crate) fs: Arc<Fs>,
     pub(crate) caller: Caller,
     pub(crate) umask: u32,
+    pub(crate) is_read_only: bool,
     pub(crate) unflushed: Arc<Unflushed>,
 }
 
@@ -100,6 +101,7 @@ impl Driver {
                 // Without a thread ID, the file system does not wait for a kernel to retry.
                 caller: Caller { uid, gid, pid: 0 },
                 umask: config.umask,
+                is_read_only: config.read_only,
                 unflushed: Arc::clone(&unflushed),
             },
             reads_complete: config.mirror_read == MirrorRead::Complete,

@@ -1,6 +1,7 @@
 //! An open file, and the options that open it.
 
 pub(crate) mod lock;
+pub(crate) mod put;
 pub(crate) mod replacement;
 pub(crate) mod whole;
 

@@ -18,7 +18,8 @@ use crate::config::Config;
 use crate::dir::ReadDir;
 use crate::driver::{Context, Driver, Effect, aborted};
 use crate::error::{Error, ErrorKind, Result};
-use crate::file::replacement::Replacement;
+use crate::file::put::Intent;
+use crate::file::replacement::{Replacement, replace_with};
 use crate::file::{File, OpenOptions, whole};
 use crate::internal::{self, Connected, Role, Setup, Target, regions};
 use crate::metadata::Metadata;
@@ -120,6 +121,20 @@ impl Volume {
             move |_: Context, _: Bytes| Replacement::create(Arc::clone(&driver), owned.clone());
         self.run("replace", path.as_ref(), Effect::Changes, create)
             .await
+    }
+
+    /// Like [`Volume::replace`] with one write and a commit. A small new file takes only one
+    /// request to the cluster.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Volume::replace`] and [`Replacement::commit`].
+    pub async fn replace_with(&self, path: impl AsRef<Path>, data: impl Into<Bytes>) -> Result<()> {
+        let intent = Intent {
+            exclusive: false,
+            existed: false,
+        };
+        replace_with(&self.driver, path.as_ref().to_owned(), data.into(), intent).await
     }
 
     /// Opens an existing file for reading.

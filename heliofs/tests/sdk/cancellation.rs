@@ -71,7 +71,7 @@ async fn a_replacement_is_published_completely_or_not_at_all() {
     dropped.write("dropped").await.unwrap();
     drop(dropped);
     let mut interrupted = volume.replace("d/file").await.unwrap();
-    cancel(interrupted.write("interrupted"));
+    cancel(interrupted.write(noise(300_000, 2)));
     assert_eq!(kind(interrupted.commit().await), ErrorKind::InvalidInput);
 
     let data = noise(300_000, 1);

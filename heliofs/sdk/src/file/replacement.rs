@@ -1,14 +1,16 @@
-//! Replaces a file atomically, by way of a file without a name.
+//! Replaces a file atomically: a small one with one command, and others by way of an unnamed file.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use heliofs_proto::v1::{FileKind, FsError};
 use heliofs_vfs::{Errno, FsResult};
 
+use super::put::{self, Intent};
 use super::{File, Handle, Open};
-use crate::driver::{Driver, Effect};
+use crate::driver::{Context, Driver, Effect};
 use crate::error::{Error, ErrorKind, Result};
 use crate::resolve::{Follow, Resolved, bytes_of, resolve, retry_stale};
 
@@ -16,37 +18,40 @@ use crate::resolve::{Follow, Resolved, bytes_of, resolve, retry_stale};
 ///
 /// Nobody sees it before [`Replacement::commit`]. It is discarded if you drop it, or if the program
 /// ends first.
-#[derive(Debug)]
 #[must_use = "it is discarded unless you commit it"]
 pub struct Replacement {
-    file: File,
+    driver: Arc<Driver>,
+    path: PathBuf,
+    existed: bool,
     /// `None`: a write failed or was cancelled.
-    length: Option<u64>,
+    content: Option<Content>,
+}
+
+enum Content {
+    Small(Vec<u8>),
+    Unnamed { file: File, length: u64 },
 }
 
 impl Replacement {
     pub(crate) async fn create(driver: Arc<Driver>, path: PathBuf) -> FsResult<Self> {
-        let cx = driver.context.clone();
-        let found = resolve(&cx.fs, &bytes_of(&path), Follow::Yes).await?;
-        let (directory, _) = destination(&found)?;
-        let modes = found
-            .attr
-            .map_or((0o666, cx.umask), |old| (old.mode & 0o777, 0));
-        let created = cx
-            .fs
-            .kernel_side()
-            .create_unnamed(directory, modes, false, cx.caller);
-        let number = Box::pin(created).await?.1.handle;
-        let id = cx.unflushed.new_id();
-        let mut open = Open::new(cx, path, Handle { number, directory }, id, true);
-        open.is_replacement = true;
+        let cx = &driver.context;
+        let (content, existed) = if put::is_available(cx) {
+            let found = resolve(&cx.fs, &bytes_of(&path), Follow::Yes).await?;
+            destination(&found)?;
+            (Content::Small(Vec::new()), found.attr.is_some())
+        } else {
+            let file = File::of(Arc::clone(&driver), unnamed(cx, &path).await?);
+            (Content::Unnamed { file, length: 0 }, false)
+        };
         Ok(Self {
-            file: File::of(driver, open),
-            length: Some(0),
+            driver,
+            path,
+            existed,
+            content: Some(content),
         })
     }
 
-    /// Adds all of `data` at the end. The call waits only while the write buffer is full.
+    /// Adds all of `data` at the end. The call waits while the write buffer is full.
     ///
     /// # Errors
     ///
@@ -54,11 +59,38 @@ impl Replacement {
     /// with [`ErrorKind::InvalidInput`], so that an incomplete file is never published.
     pub async fn write(&mut self, data: impl Into<Bytes>) -> Result<()> {
         let data: Bytes = data.into();
-        let offset = self.length.take().ok_or_else(|| self.incomplete())?;
-        let end = offset + data.len() as u64;
-        self.file.write_at(offset, data).await?;
-        self.length = Some(end);
+        self.driver.check_process()?;
+        let (offset, file) = match self.content.take().ok_or_else(|| self.incomplete())? {
+            Content::Small(mut start) if start.len() + data.len() <= put::BYTES_MAX => {
+                start.extend_from_slice(&data);
+                self.content = Some(Content::Small(start));
+                return Ok(());
+            }
+            Content::Small(start) => (start.len() as u64, self.spill(start).await?),
+            Content::Unnamed { file, length } => (length, file),
+        };
+        let length = offset + data.len() as u64;
+        file.write_at(offset, data).await?;
+        self.content = Some(Content::Unnamed { file, length });
         Ok(())
+    }
+
+    /// Moves the start of a file that has grown too large for one command into an unnamed file.
+    async fn spill(&self, start: Vec<u8>) -> Result<File> {
+        let (driver, path) = (Arc::clone(&self.driver), self.path.clone());
+        let create = async move {
+            let open = retry_stale(|| unnamed(&driver.context, &path)).await;
+            Ok(File::of(
+                driver,
+                open.map_err(|it| Effect::Changes.error(it))?,
+            ))
+        };
+        let pending = self
+            .driver
+            .spawn_ordered(doing(&self.path), Effect::Changes, create);
+        let file = pending.wait().await?;
+        file.write_at(0, start).await?;
+        Ok(file)
     }
 
     /// Makes the data durable, and then gives it the file's name in one step.
@@ -81,27 +113,98 @@ impl Replacement {
         self.finish(true).await
     }
 
-    async fn finish(self, exclusive: bool) -> Result<()> {
-        if self.length.is_none() {
-            return Err(self.incomplete());
+    async fn finish(mut self, exclusive: bool) -> Result<()> {
+        match self.content.take().ok_or_else(|| self.incomplete())? {
+            Content::Small(data) => {
+                let intent = Intent {
+                    exclusive,
+                    existed: self.existed,
+                };
+                replace_with(&self.driver, self.path, data.into(), intent).await
+            }
+            Content::Unnamed { file, .. } => {
+                let commit = |open: Arc<Open>| async move { commit(&open, exclusive).await };
+                file.change("replace", commit).await
+            }
         }
-        let commit = |open: Arc<Open>| async move {
-            open.sync().await?;
-            let published = Box::pin(publish(&open, exclusive)).await;
-            published.map_err(|errno| open.error(Effect::Changes, errno))
-        };
-        self.file.change("replace", commit).await
     }
 
     fn incomplete(&self) -> Error {
         Error::new("an earlier write failed or was cancelled")
             .with_kind(ErrorKind::InvalidInput)
-            .context(self.file.doing("replace"))
+            .context(doing(&self.path))
     }
 }
 
+impl fmt::Debug for Replacement {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_tuple("Replacement")
+            .field(&self.path)
+            .finish()
+    }
+}
+
+fn doing(path: &Path) -> String {
+    format!("replace {}", path.display())
+}
+
+/// Publishes `data` within one operation, so that a dropped future cannot interrupt it.
+pub(crate) async fn replace_with(
+    driver: &Driver,
+    path: PathBuf,
+    data: Bytes,
+    intent: Intent,
+) -> Result<()> {
+    let (cx, doing) = (driver.context.clone(), doing(&path));
+    let replace = async move {
+        let failed = |errno| Effect::Changes.error(errno);
+        let is_put = Box::pin(put::try_put(&cx, &bytes_of(&path), &data, intent)).await;
+        if is_put.map_err(failed)? {
+            return Ok(());
+        }
+        let open = retry_stale(|| unnamed(&cx, &path)).await.map_err(failed)?;
+        let committed = Box::pin(async {
+            open.write(Some(0), data).await?;
+            commit(&open, intent.exclusive).await
+        });
+        let committed = committed.await;
+        if let Err(error) = Box::pin(open.close()).await {
+            tracing::warn!(%error, path = %path.display(), "cannot close a replacement");
+        }
+        committed
+    };
+    driver
+        .spawn_ordered(doing, Effect::Changes, replace)
+        .wait()
+        .await
+}
+
+async fn unnamed(cx: &Context, path: &Path) -> FsResult<Open> {
+    let found = resolve(&cx.fs, &bytes_of(path), Follow::Yes).await?;
+    let (directory, _) = destination(&found)?;
+    let modes = found
+        .attr
+        .map_or((0o666, cx.umask), |old| (old.mode & 0o777, 0));
+    let created = cx
+        .fs
+        .kernel_side()
+        .create_unnamed(directory, modes, false, cx.caller);
+    let number = Box::pin(created).await?.1.handle;
+    let (handle, id) = (Handle { number, directory }, cx.unflushed.new_id());
+    let mut open = Open::new(cx.clone(), path.to_owned(), handle, id, true);
+    open.is_replacement = true;
+    Ok(open)
+}
+
+async fn commit(open: &Open, exclusive: bool) -> Result<()> {
+    open.sync().await?;
+    let published = Box::pin(publish(open, exclusive)).await;
+    published.map_err(|errno| open.error(Effect::Changes, errno))
+}
+
 /// The directory and the name that the new file gets.
-fn destination(found: &Resolved) -> FsResult<(u64, &[u8])> {
+pub(super) fn destination(found: &Resolved) -> FsResult<(u64, &[u8])> {
     match found.attr.map(|attr| attr.kind()) {
         None => found.vacant(FileKind::File),
         Some(FileKind::File) => found.name(),

@@ -1,0 +1,180 @@
+//! Publishes a small file with one `Put` command. An unnamed file takes three or four.
+//!
+//! The command bypasses the file system, which learns of it as it would of another client's change.
+//! Nothing can be overtaken, because the library defers no operations.
+
+use bytes::Bytes;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, PUT_NAMES_MAX};
+use heliofs_proto::v1::{self, AttrFlag, FileKind, FsError, command::Op};
+use heliofs_vfs::{Errno, FsResult};
+use meta_client::{ClientError, Watcher};
+
+use super::replacement::destination;
+use crate::driver::Context;
+use crate::resolve::{Follow, check, resolve, retry_stale};
+
+/// Such a file waits in memory outside the write buffer.
+pub(super) const BYTES_MAX: usize = 256 << 10;
+
+/// The only umask that the command can apply while it honours a directory's default ACL.
+const UMASK: u32 = 0o022;
+
+/// What the caller wants and knows.
+#[derive(Clone, Copy)]
+pub(crate) struct Intent {
+    /// The file must not exist.
+    pub(crate) exclusive: bool,
+    /// It existed a moment ago, so an attempt to create it would waste a commit.
+    pub(crate) existed: bool,
+}
+
+/// Why a file was certainly not published.
+enum Declined {
+    Failed(Errno),
+    Rejected(FsError),
+    /// The command would pass on an owner or an ACL, which a replacement does not.
+    Unsuitable,
+}
+
+pub(super) fn is_available(cx: &Context) -> bool {
+    let session = cx.fs.session();
+    let welcome = session.welcome();
+    let is_read_only = cx.is_read_only || welcome.read_only || welcome.mirror;
+    !is_read_only && cx.umask == UMASK && session.settings().core_level >= CORE_LEVEL_FAST_PATHS
+}
+
+/// Returns false if nothing has changed, and the caller has to use an unnamed file.
+pub(super) async fn try_put(
+    cx: &Context,
+    path: &Bytes,
+    data: &Bytes,
+    intent: Intent,
+) -> FsResult<bool> {
+    check(path)?;
+    if data.len() > BYTES_MAX || !is_available(cx) {
+        return Ok(false);
+    }
+    let mut put = v1::Put {
+        kind: FileKind::File as i32,
+        ..v1::Put::default()
+    };
+    let (mut inlined, mut placed) = (None, None);
+    if data.len() as u64 <= cx.fs.inline_bytes_max() {
+        put.extents.extend((!data.is_empty()).then(|| v1::Extent {
+            length: data.len() as u64,
+            inline_bytes: data.clone(),
+            ..v1::Extent::default()
+        }));
+    } else if let Some(content) = cx.fs.inline_whole(data)? {
+        put.extents = inlined.insert(content).extents();
+    } else {
+        let content = cx.fs.place(0, vec![data.clone()]).await?;
+        let (segment, extent) = placed.insert(content).name();
+        (put.segments, put.extents) = (vec![segment], vec![extent]);
+    }
+    // After an error here, the command may still take effect, so its object has to stay.
+    let outcome = publish(cx, path, put, intent).await?;
+    match (&outcome, inlined, placed) {
+        (Ok(ino), Some(inlined), _) => inlined.committed(*ino),
+        (Err(Declined::Rejected(FsError::NotSupported)), Some(inlined), _) => inlined.rejected(),
+        (Err(_), _, Some(placed)) => placed.refused(),
+        _ => {}
+    }
+    match outcome {
+        Err(Declined::Failed(errno)) => Err(errno),
+        outcome => Ok(outcome.is_ok()),
+    }
+}
+
+async fn publish(
+    cx: &Context,
+    path: &Bytes,
+    put: v1::Put,
+    intent: Intent,
+) -> FsResult<Result<u64, Declined>> {
+    // The cluster resolves the path itself, and rejects one with a symbolic link.
+    if let Some(names) = plain_names(path).filter(|_| !intent.existed) {
+        let create = v1::Put {
+            directory: Ino::ROOT.0,
+            known_names: names.len() as u32 - 1,
+            path: names,
+            expected: Some(v1::Expected::default()),
+            ..put.clone()
+        };
+        if let Ok(ino) = send(cx, create).await? {
+            return Ok(Ok(ino));
+        }
+    }
+    match resolved(cx, path, put, intent).await {
+        Ok(put) => send(cx, put).await,
+        Err(declined) => Ok(Err(declined)),
+    }
+}
+
+/// The components of a path that has no `.`, `..` or extra slash.
+fn plain_names(path: &Bytes) -> Option<Vec<Bytes>> {
+    let names = path
+        .strip_prefix(b"/")
+        .unwrap_or(path)
+        .split(|it| *it == b'/');
+    let names =
+        names.map(|name| (!matches!(name, b"" | b"." | b"..")).then(|| path.slice_ref(name)));
+    names
+        .collect::<Option<Vec<_>>>()
+        .filter(|it| it.len() <= PUT_NAMES_MAX)
+}
+
+/// Aims `put` at what `path` leads to now.
+async fn resolved(
+    cx: &Context,
+    path: &Bytes,
+    put: v1::Put,
+    intent: Intent,
+) -> Result<v1::Put, Declined> {
+    let found = retry_stale(|| resolve(&cx.fs, path, Follow::Yes)).await;
+    let found = found.map_err(Declined::Failed)?;
+    let (directory, name) = destination(&found).map_err(Declined::Failed)?;
+    let mut expected = v1::Expected::default();
+    if let Some(old) = found.attr {
+        if intent.exclusive {
+            return Err(Declined::Failed(Errno::EXIST));
+        }
+        let is_own = (old.uid, old.gid) == (cx.caller.uid, cx.caller.gid);
+        if !is_own || old.mode & 0o7000 != 0 || old.flags & AttrFlag::Acl as u32 != 0 {
+            return Err(Declined::Unsuitable);
+        }
+        (expected.ino, expected.data_seq) = (old.ino, old.data_seq);
+    }
+    Ok(v1::Put {
+        directory,
+        path: vec![Bytes::copy_from_slice(name)],
+        expected: Some(expected),
+        ..put
+    })
+}
+
+/// Returns the new file's inode.
+async fn send(cx: &Context, put: v1::Put) -> FsResult<Result<u64, Declined>> {
+    let names = Vec::from_iter(put.path.last().cloned());
+    let reply = match cx.fs.session().mutate(cx.caller.into(), Op::Put(put)).await {
+        Err(ClientError::Verdict(verdict)) => return Ok(Err(Declined::Rejected(verdict))),
+        reply => reply?,
+    };
+    // The reply must not be cached, because the leader does not track what it tells.
+    let invalidate = |ino, names, all_names| {
+        cx.fs.coherence().invalidated(&v1::Invalidation {
+            position: reply.position,
+            ino,
+            attr: true,
+            names,
+            all_names,
+            ..v1::Invalidation::default()
+        });
+    };
+    invalidate(reply.parent.ok_or(Errno::IO)?.ino, names, false);
+    for ino in reply.replaced.iter().map(|it| &it.ino).chain(&reply.forget) {
+        invalidate(*ino, Vec::new(), true);
+    }
+    Ok(Ok(reply.attr.ok_or(Errno::IO)?.ino))
+}
