@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 READ_BYTES = 64 << 10
 WRITE_BYTES = 1 << 20
 
+# Python normally shows no traceback for these, so nobody would see a note on them.
+SILENT_EXCEPTIONS = (SystemExit, GeneratorExit, StopIteration, StopAsyncIteration)
+
 
 class RawReader(io.RawIOBase):
     """Reads a file up to the length that it had when it was opened."""
@@ -138,10 +141,20 @@ class Writer(io.RawIOBase):
             sink.write(self._buffer)
             self._buffer = bytearray()
 
+    def flush(self) -> None:
+        """Makes appended data durable. The other modes publish nothing before `close`."""
+        if self.mode == "ab" and self._sink is not None:
+            with self._locked():
+                self._drain(self._usable())
+                self._usable().sync()
+
     def commit(self) -> None:
         """Makes the file durable and visible, and closes it."""
         with self._locked():
             try:
+                if not (self._autocommit or self.closed):
+                    # A text wrapper or a compressor may still hold the end of the data.
+                    raise ValueError(f"close helio://{self.path} before its transaction ends")
                 self._drain(self._usable())
                 self._usable().commit(self.mode == "xb")
             finally:
@@ -159,15 +172,22 @@ class Writer(io.RawIOBase):
             return
         # fsspec.open, pandas and text wrappers call close() instead of passing on __exit__.
         exception = sys.exception()
-        if self._is_abandoned:
+        if self._is_abandoned and self._process != os.getpid():
             self.discard()
-            if self._process == os.getpid():
-                message = f"helio://{self.path} was never closed, so its writes are discarded"
-                warnings.warn(message, RuntimeWarning, stacklevel=2)
-        elif (
-            exception is not None and exception is not self._exception_at_open and self.mode != "ab"
-        ):
+        elif self.mode == "ab":
+            try:
+                self.commit()
+            finally:
+                # A wrapper may still hold data, and its finalizer hides errors.
+                if self._is_abandoned:
+                    self._warn("was never closed, so its unflushed writes may be lost")
+        elif self._is_abandoned:
             self.discard()
+            self._warn("was never closed, so its writes are discarded")
+        elif exception is not None and exception is not self._exception_at_open:
+            self.discard()
+            if isinstance(exception, SILENT_EXCEPTIONS):
+                self._warn(f"was closed during {exception!r}, so its writes are discarded")
             exception.add_note(f"The writes to helio://{self.path} were discarded.")
             # Returning would tell a caller who handles the exception that the file is stored.
             raise exception
@@ -175,6 +195,9 @@ class Writer(io.RawIOBase):
             self.commit()
         else:
             super().close()
+
+    def _warn(self, message: str) -> None:
+        warnings.warn(f"helio://{self.path} {message}", RuntimeWarning, stacklevel=3)
 
     def _dealloc_warn(self, _wrapper: object) -> None:
         """The wrappers of the io module call this if the garbage collector is what closes them."""
@@ -205,10 +228,15 @@ class CompressingWriter(io.RawIOBase):
         self._position += count
         return count
 
+    def flush(self) -> None:
+        if self._file.mode == "ab" and not self._file.closed:
+            self._compressor.flush()
+            self._file.flush()
+
     def close(self) -> None:
         if not self.closed:
-            super().close()
             with self._file:
+                super().close()
                 self._compressor.close()
 
     def _dealloc_warn(self, wrapper: object) -> None:

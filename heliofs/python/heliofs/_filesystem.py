@@ -20,6 +20,7 @@ from ._clients import CLIENTS
 from ._files import CompressingWriter, Reader, Writer
 from ._native import Volume
 from ._settings import Options, check, resolve
+from ._transaction import Transaction, reject_nesting
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -41,6 +42,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
     """
 
     protocol = "helio"
+    transaction_type = Transaction
 
     def __init__(self, **options: Unpack[Options]) -> None:
         check(options)
@@ -203,6 +205,10 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 targets = [f"{target}/{os.path.basename(source)}" for source in sources]
             else:
                 targets = [target]
+        sources, targets = self._strip_protocol(sources), self._strip_protocol(targets)
+        turns = {source: turn for turn, source in enumerate(sources)}
+        if any(turns.get(target, 0) > turn for turn, target in enumerate(targets)):
+            raise ValueError("a target would overwrite a source before that is moved")
         if len(set(targets)) != len(sources) or len(targets) != len(sources):
             raise ValueError("each source needs a target of its own")
         for source, target in zip(sources, targets, strict=True):
@@ -278,6 +284,8 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         client, inner = self._locate(path)
         if mode == "rb":
             return Reader(path, client.open(inner))
+        if self._intrans:
+            self.transaction.check_process()
         if mode == "xb" and self.lexists(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
         sink = client.append(inner) if mode == "ab" else client.replace(inner)
@@ -366,6 +374,10 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 )
         for client, files in batches.items():
             client.write(files, _file_mode(mode) == "xb")
+
+    def start_transaction(self) -> Transaction:
+        reject_nesting(self)
+        return cast("Transaction", super().start_transaction())
 
     def consistency_token(self, path: str) -> str:
         """The position of the path's volume. At the source it covers every file that is closed."""

@@ -87,6 +87,13 @@ impl Sink {
         Ok(())
     }
 
+    fn sync(&self, py: Python<'_>) -> PyResult<()> {
+        match self.destination.get()? {
+            Destination::Replace(_) => Ok(()),
+            Destination::Append(file) => call(py, file.sync()),
+        }
+    }
+
     fn commit(&mut self, py: Python<'_>, exclusive: bool) -> PyResult<()> {
         match self.destination.take()? {
             Destination::Replace(file) if exclusive => call(py, file.commit_new()),

@@ -91,6 +91,14 @@ pub(crate) fn write(
     files: &[(PathBuf, PyBackedBytes)],
     exclusive: bool,
 ) -> PyResult<()> {
+    // In a batch, lookups overlap, and they find a missing parent before any data is sent.
+    if let [(path, data)] = files
+        && !exclusive
+        && data.len() <= WRITE_BYTES
+    {
+        let replace = || volume.replace_with(path, Bytes::copy_from_slice(data));
+        return call(py, with_parents(volume, path, replace));
+    }
     let write = |index: usize| async move {
         let (path, data) = &files[index];
         let mut file = with_parents(volume, path, || volume.replace(path)).await?;

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import signal
 import threading
 
@@ -90,6 +91,83 @@ def test_appends_go_to_the_end(fs, other, root):
             file.write("line\n")
     with other.open(f"{root}/new/log") as file:
         assert list(file) == [b"line\n"] * 3
+
+
+def test_an_append_is_stored_by_flush_and_by_the_garbage_collector(fs, other, root):
+    file = fs.open(f"{root}/log", "a")
+    print("first", file=file, flush=True)
+    assert other.cat(f"{root}/log") == b"first\n"
+    file.write("second")
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        del file
+    assert other.cat(f"{root}/log") == b"first\nsecond"
+
+
+@pytest.mark.parametrize("kind", [SystemExit, GeneratorExit, StopIteration])
+def test_an_exception_without_a_traceback_warns_of_the_discarded_file(fs, root, kind):
+    warns = pytest.warns(RuntimeWarning, match="discarded")
+    with warns, pytest.raises(kind), fs.open(f"{root}/a", "w"):
+        raise kind
+
+
+def test_a_transaction_neither_truncates_nor_forgets_a_file(fs, root):
+    with pytest.raises(ValueError, match="before its transaction ends"), fs.transaction:
+        file = fs.open(f"{root}/unclosed", "w")
+        file.write("buffered")
+    with fs.transaction:
+        fs.pipe(f"{root}/a", b"a")
+        with pytest.raises(RuntimeError), fs.transaction:
+            pass
+        if not (child := os.fork()):
+            try:
+                fs.pipe(f"{root}/child", b"child")
+            except RuntimeError:
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+    assert fs.ls(root) == [f"{root}/a"]
+
+
+def test_mv_never_overwrites_one_of_its_sources(fs, root):
+    a, b = f"{root}/a", f"{root}/b"
+    fs.pipe({a: b"a", b: b"b"})
+    for same in (a, root, f"{root}/./a", [a]):
+        fs.mv(a, same)
+    with pytest.raises(ValueError, match="overwrite a source"):
+        fs.mv([a, b], [f"helio://{b}", a])
+    assert fs.cat([a, b]) == {a: b"a", b: b"b"}
+
+
+@pytest.mark.parametrize("length", [0, 4096, 4097, 256 << 10, (256 << 10) + 1])
+def test_both_clients_see_a_small_file_despite_their_caches(fs, other, root, length):
+    path = f"{root}/a"
+    fs.symlink("a", f"{root}/link")
+    for client in (fs, other) * 3:
+        assert client.ls(root) == [f"{root}/link"]
+        assert not client.exists(path)
+    for start, name in enumerate(["a", "a", "link"]):
+        fs.pipe(f"{root}/{name}", data := DATA[start : start + length])
+        for client in (fs, other) * 3:
+            assert client.cat(path) == data
+            assert client.ls(root) == [path, f"{root}/link"]
+    assert fs.info(path)["mode"] & 0o7777 == 0o644
+
+
+def test_a_small_new_file_takes_one_commit(fs, cluster):
+    root = cluster.format("counted")
+
+    def commits(number):
+        before = position()
+        fs.pipe(f"{root}/piped-{number}", b"data")
+        fs.write_text(f"{root}/written-{number}", "data")
+        return position() - before
+
+    def position():
+        return int(re.findall(r"\d+", fs.consistency_token(root))[-1])
+
+    # The cluster may commit something of its own in between.
+    assert min(map(commits, range(5))) == 2
 
 
 def test_ranges_and_seeks_behave_like_slices(fs, other, root):

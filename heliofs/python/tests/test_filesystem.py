@@ -2,6 +2,7 @@
 
 import errno
 import os
+import subprocess
 from contextlib import closing
 
 import pytest
@@ -73,6 +74,12 @@ def test_a_file_is_copied_into_an_encrypted_volume(cluster, root, monkeypatch):
     fs.pipe(f"{root}/a", b"a")
     fs.copy(f"{root}/a", f"{secret}/a")
     assert fs.cat(f"{secret}/a") == b"a"
+    files = {f"{secret}/{count}": b"confidential" * count for count in (1, 1000, 20_000)}
+    fs.pipe(files)
+    fs.disconnect()
+    assert fs.cat(list(files)) == files
+    search = ["grep", "-rsl", "confidential", cluster.directory]
+    assert not subprocess.run(search, capture_output=True, check=False).stdout
     with pytest.raises(PermissionError):
         HelioFileSystem(passphrase="wrong").ls(secret)
 
