@@ -17,6 +17,9 @@ use crate::error::ClusterError;
 /// Compacting reads and writes everything a node has.
 const COMPACT_WAIT: Duration = Duration::from_secs(3600);
 
+/// A snapshot flushes the state, for which the node allows itself two minutes.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(130);
+
 /// A node inspects for one caller at a time, so a call may have to wait for others.
 const INSPECT_WAIT: Duration = Duration::from_secs(30);
 
@@ -263,8 +266,11 @@ impl Cluster {
 
     /// Takes a snapshot on the first node that answers; returns the log index that it covers.
     pub async fn snapshot(&self) -> Result<u64, ClusterError> {
-        let taken = call!(self, snapshot, mutates = false, v1::SnapshotRequest {})?;
-        Ok(taken.applied_index)
+        let taken = self.call_within("snapshot", false, SNAPSHOT_WAIT, |mut client| {
+            let request = self.request(v1::SnapshotRequest {});
+            async move { client.snapshot(request).await }
+        });
+        Ok(taken.await?.applied_index)
     }
 
     /// Flushes and compacts the state of the node at `peer`; returns which node that is and the bytes of its tables afterwards.
