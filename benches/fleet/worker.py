@@ -19,7 +19,7 @@ class Worker:
         self.home = f"{top}/{client.name}"
         self.counter = f"{top}/counters/{counter or client.name}"
         self.logged = ""
-        self.published: list[str] = []
+        self.published: dict[str, int] = {}
         self.increments = 0
 
     def prepare(self) -> None:
@@ -31,11 +31,11 @@ class Worker:
         self.client.call("append", f"{self.home}/log", line)
         self.logged += line
 
-    def publish(self) -> None:
+    def publish(self, size: int = CHECKPOINT_BYTES) -> None:
         path = f"{self.top}/checkpoints/{self.client.name}-{len(self.published)}"
-        self.client.call("write", f"{path}.part", checkpoint(path))
+        self.client.call("write", f"{path}.part", checkpoint(path, size))
         self.client.call("rename", f"{path}.part", path)
-        self.published.append(path)
+        self.published[path] = size
 
     def increment(self) -> None:
         """This loses an update unless the lock is exclusive and the read is current."""
@@ -48,12 +48,12 @@ class Worker:
     def verify_files(self, reader: Client) -> None:
         if self.logged:
             reader.verify(f"{self.home}/log", self.logged.encode())
-        for path in self.published:
-            reader.verify(path, checkpoint(path).encode())
+        for path, size in self.published.items():
+            reader.verify(path, checkpoint(path, size).encode())
 
 
-def checkpoint(path: str) -> str:
-    return random.Random(path).randbytes(CHECKPOINT_BYTES // 2).hex()
+def checkpoint(path: str, size: int) -> str:
+    return random.Random(path).randbytes(size // 2).hex()
 
 
 def verify(workers: list[Worker], readers: list[Client]) -> None:

@@ -18,7 +18,14 @@ READING_SECONDS = 10
 MOUNT_DIRECTORIES = 2000
 WARM_UP_OPENS_PER_DIRECTORY = 4
 MOUNT_OPENS = 2000
+# These make a new client prefetch a page of /data, which a short measurement would not amortize.
+FIRST_OPENS = 4
 FILES_PER_CLIENT = 3
+# A client reads a larger file back from the leader ten seconds later, to move it to the bucket.
+# Only the measurement with many clients would last long enough to include that.
+PUBLISHED_BYTES = 2048
+# The traffic does grow up to 16 clients, each of which hears of every change.
+PUBLISHERS_MIN = 25
 # For ten times the clients. Batching makes the framing vary.
 GROWTH_MAX = 1.5
 
@@ -42,6 +49,9 @@ def opens(bench: Bench, result: Result) -> None:
         for _ in range(MOUNT_OPENS):
             read(mount, some)
     clients = bench.fleet(cluster)
+    with bench.measure(cluster, result.costs, "Read a first file", FIRST_OPENS * len(clients)):
+        for _ in range(FIRST_OPENS):
+            each(partial(read, directories=site.dataset.data), clients)
     idle = idle_bytes_per_second(bench, cluster)
     with bench.measure(cluster, result.costs, f"Read a file, {len(clients):,} clients") as many:
         each(partial(read_until, time.monotonic() + READING_SECONDS), clients)
@@ -58,11 +68,12 @@ def opens(bench: Bench, result: Result) -> None:
 def publish(bench: Bench, result: Result) -> None:
     cluster, settings = bench.small().cluster, bench.settings
     readers = bench.library_clients(cluster, 4)
-    mounts, libraries = settings.mounts // 10, settings.clients // 10
+    mounts = max(1, settings.mounts // 10)
+    libraries = max(PUBLISHERS_MIN, settings.clients // 10)
     few = bench.mount_clients(cluster, mounts) + bench.library_clients(cluster, libraries)
     of_few = publishing_bytes(bench, cluster, few, readers, result)
     many = few + bench.mount_clients(cluster, settings.mounts - mounts)
-    many += bench.library_clients(cluster, settings.clients - libraries)
+    many += bench.library_clients(cluster, max(2 * libraries, settings.clients) - libraries)
     of_many = publishing_bytes(bench, cluster, many, readers, result)
     result.judge(
         of_many <= GROWTH_MAX * of_few,
@@ -76,13 +87,14 @@ def publishing_bytes(
     """The bytes for each file, without the heartbeats that idle clients get as well."""
     workers = [Worker(it, f"publish-{len(clients)}", bench.settings.seed) for it in clients]
     each(Worker.prepare, workers)
+    publish_one = partial(Worker.publish, size=PUBLISHED_BYTES)
     # Afterwards every client has the directory in its cache.
-    each(Worker.publish, workers)
+    each(publish_one, workers)
     idle = idle_bytes_per_second(bench, cluster)
     label = f"Publish a file, {len(clients):,} clients"
     with bench.measure(cluster, result.costs, label, FILES_PER_CLIENT * len(clients)) as cost:
         for _ in range(FILES_PER_CLIENT):
-            each(Worker.publish, workers)
+            each(publish_one, workers)
     verify(workers, readers)
     net = (cost.sent() - idle * cost.seconds) / cost.count
     result.figures[f"Bytes per file without heartbeats, {len(clients):,} clients"] = net
