@@ -53,8 +53,13 @@ pub(crate) async fn store_below(
     say: impl Fn(String),
 ) -> Result<()> {
     let path = Bytes::copy_from_slice(path.as_os_str().as_encoded_bytes());
-    let (walked, _) = session.walk(path).await?;
-    store(session, walked.last().map_or(0, |attr| attr.ino), say).await
+    // The walk recalls delegations, so it may wait for a mount that cannot flush. A call for the
+    // whole volume covers the path too, and reports such a mount.
+    let below = match tokio::time::timeout(WAIT, session.walk(path)).await {
+        Ok(walked) => walked?.0.last().map_or(0, |attr| attr.ino),
+        Err(_elapsed) => 0,
+    };
+    store(session, below, say).await
 }
 
 async fn store(session: &Session, below: u64, say: impl Fn(String)) -> Result<()> {
