@@ -221,7 +221,9 @@ fn a_search_reads_as_many_records_in_a_large_volume_as_in_a_small_one() {
     for files in [100, 20_000] {
         let node = Node::with_volume();
         node.plant(0..files, |ino| ino / 2);
-        assert_eq!(node.find(&[7]), (vec![14, 15], files as usize + 1));
+        // Each page also checks whether the index is complete.
+        let scanned = files as usize + (files as usize).div_ceil(PAGE_MAX);
+        assert_eq!(node.find(&[7]), (vec![14, 15], scanned));
         let digest = node.state.digest(VOLUME);
         node.build();
         assert_eq!(node.find(&[7]), (vec![14, 15], 5));
