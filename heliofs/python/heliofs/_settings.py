@@ -77,7 +77,7 @@ def resolve(volume: str, options: Options) -> tuple[str, dict[str, Any]]:
         "reads_complete": options.get("mirror_read") == "complete",
         # A mount's defaults would not suit dozens of short-lived workers on one machine.
         "background_jobs": options.get("background_jobs", False),
-        "buffer_size": options.get("buffer_size", 100 << 20),
+        "buffer_size": options.get("buffer_size", 64 << 20),
         "io_timeout": timedelta(seconds=options.get("io_timeout", 30)),
         "umask": options.get("umask", 0o022),
     }
