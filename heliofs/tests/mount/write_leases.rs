@@ -767,11 +767,13 @@ fn a_small_commit_whose_answer_got_lost_with_the_session_is_one_s_own() {
         let file = File::create_new(a.join(&name)).unwrap();
         file.sync_all().unwrap();
         file.write_all_at(b"small", 0).unwrap();
-        let known = sessions();
+        let disconnects = || a.process.log().matches("the connection was lost").count();
+        let (known, left) = (sessions(), disconnects());
         let lost = LostReplies::from_port(two.cluster.nodes[0].port);
         let synced = std::thread::spawn(move || file.sync_all().map(|()| file));
+        // While the mount keeps its connection, TCP would deliver the response later.
         wait_for("an answer to be lost", SOON, || {
-            (lost.dropped() > 3).then_some(())
+            (lost.dropped() > 3 && disconnects() > left).then_some(())
         });
         a.process.signal(Signal::SIGSTOP);
         drop(lost);

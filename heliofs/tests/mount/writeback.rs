@@ -758,6 +758,9 @@ fn objects(bucket: &Path) -> usize {
 /// Attempts to lose the answer to a commit: it may be on its way at the wrong moment.
 const ATTEMPTS: usize = 8;
 
+/// The upload begins when the session lease expires, well before the mount leaves a silent leader.
+const UNTIL_LAPSE: &[&str] = &["--writeback", "--upload-delay=3s", "--flush-age=100ms"];
+
 /// Stages a file and stops the mount when its commit was sent and before it hears of it, does something through another mount if
 /// the commit took effect, and lets the mount go on, which has lost its session by then. `None`: the commit was not sent.
 fn with_an_answer_lost<T>(
@@ -767,22 +770,27 @@ fn with_an_answer_lost<T>(
     act: impl FnOnce() -> T,
 ) -> Option<(File, T)> {
     let whole = content(1, 300_000);
-    let sessions = || {
-        mount
-            .process
-            .log()
-            .matches("resumed with a new session")
-            .count()
-    };
+    let logged = |text| mount.process.log().matches(text).count();
+    let sessions = || logged("resumed with a new session");
+    let disconnects = || logged("the connection was lost");
+    // Each new session needs segment IDs before it can upload without the cluster.
+    let first = format!("before-{name}");
+    write_synced(&mount.join(&first), &whole);
+    assert!(fs::read(other.join(&first)).unwrap() == whole);
     let file = write_synced(&mount.join(name), &whole);
-    let (before, known) = (objects(&set.bucket()), sessions());
-    let lost = LostReplies::from_port(set.cluster.nodes[0].port);
+    let (before, known, left) = (objects(&set.bucket()), sessions(), disconnects());
+    // If packets were dropped this early, TCP would hold the commit back.
+    let node = &set.cluster.nodes[0];
+    node.process.as_ref().unwrap().signal(Signal::SIGSTOP);
     // The upload needs no answer of the server's, and the commit is sent right after it.
     wait_for("the upload", SOON, || {
         (objects(&set.bucket()) > before).then_some(())
     });
+    let lost = LostReplies::from_port(node.port);
+    node.process.as_ref().unwrap().signal(Signal::SIGCONT);
+    // While the mount keeps its connection, TCP would deliver the response later.
     wait_for("an answer to be lost", SOON, || {
-        (lost.dropped() > 5).then_some(())
+        (lost.dropped() > 5 && disconnects() > left).then_some(())
     });
     mount.process.signal(Signal::SIGSTOP);
     drop(lost);
@@ -797,12 +805,9 @@ fn with_an_answer_lost<T>(
 #[ignore = "needs root and FUSE"]
 fn a_commit_whose_answer_got_lost_with_the_session_is_known_as_one_s_own() {
     let set = Writeback::new("unanswered", &[]);
-    let mount = set.mount(&["--writeback", "--upload-delay", "3s"]);
+    let mount = set.mount(UNTIL_LAPSE);
     let other = set.other();
     let whole = content(1, 300_000);
-    // Segment ids are at hand from now on.
-    write_synced(&mount.join("first"), &whole);
-    assert!(fs::read(other.join("first")).unwrap() == whole);
     let hit = (0..ATTEMPTS).find_map(|attempt| {
         let name = format!("file-{attempt}");
         let (file, ()) = with_an_answer_lost(&set, (&mount, &other), &name, || ())?;
@@ -913,11 +918,9 @@ fn what_others_put_together_from_one_s_own_segments_is_theirs() {
 #[ignore = "needs root and FUSE"]
 fn a_commit_that_others_built_on_while_its_answer_was_lost_is_not_repeated() {
     let set = Writeback::new("built-on", &[]);
-    let mount = set.mount(&["--writeback", "--upload-delay", "3s"]);
+    let mount = set.mount(UNTIL_LAPSE);
     let other = set.other();
     let whole = content(1, 300_000);
-    write_synced(&mount.join("first"), &whole);
-    assert!(fs::read(other.join("first")).unwrap() == whole);
     let expected = [&whole[200_000..], &whole[100_000..]].concat();
     let hit = (0..ATTEMPTS).any(|attempt| {
         let name = format!("file-{attempt}");
