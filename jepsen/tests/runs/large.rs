@@ -92,7 +92,8 @@ fn mounts_are_upgraded_and_crash_with_every_feature_enabled() {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn vanished_mounts_delay_nobody_and_expire_under_changing_leaders() {
-    let words = "run --nemesis vanish --workload stream,counter,checkpoints --time 1 --seed 2";
+    let words = "--profile production run --nemesis vanish --workload stream,counter,checkpoints \
+                 --time 1 --seed 2";
     let directory = TempDir::new().unwrap();
     ends_with(0, &mut jepsen(&directory, &paced(words, 1000, 300)));
 }

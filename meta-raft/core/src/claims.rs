@@ -4,7 +4,7 @@
 //! the place of a session. A kind, a session and an inode follow.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use heliofs_proto::ids::{SessionId, VolumeId};
+use heliofs_proto::ids::{Epoch, Position, SessionId, VolumeId};
 use heliofs_proto::v1::{self, session_note::Fact};
 use prost::Message;
 
@@ -49,12 +49,15 @@ pub struct Claim {
     /// For [`Kind::Silence`], the epoch in which the session last reported its locks. A source that
     /// has handed the volume over grants locks without claims, so a later epoch may lack some.
     pub epoch: u64,
+    /// The command that recorded the silence, if `silent_ms` is not 0.
+    pub recorded_at: Position,
 }
 
 #[derive(Default)]
 struct Contact {
     silent_ms: u64,
     epoch: u64,
+    recorded_at: Position,
 }
 
 impl Record for Contact {
@@ -62,14 +65,30 @@ impl Record for Contact {
         let mut w = Writer::record(1);
         w.varint(self.silent_ms);
         w.varint(self.epoch);
+        if self.silent_ms > 0 {
+            w.varint(u64::from(self.recorded_at.epoch.0));
+            w.varint(self.recorded_at.seq);
+        }
         w.finish()
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
         let mut r = Reader::record(key, value, 1)?;
         let (silent_ms, epoch) = (r.varint()?, r.varint()?);
+        let recorded_at = if silent_ms > 0 {
+            Position {
+                epoch: Epoch(r.varint32()?),
+                seq: r.varint()?,
+            }
+        } else {
+            Position::START
+        };
         r.end()?;
-        Ok(Self { silent_ms, epoch })
+        Ok(Self {
+            silent_ms,
+            epoch,
+            recorded_at,
+        })
     }
 }
 
@@ -108,12 +127,13 @@ fn decode(key: &[u8], value: &Bytes) -> Result<Claim, Corruption> {
         key: key.to_vec(),
         why: "key is too short",
     })?;
-    let Contact { silent_ms, epoch } = Contact::decode(key, value)?;
+    let contact = Contact::decode(key, value)?;
     Ok(Claim {
         session,
         ino,
-        silent_ms,
-        epoch,
+        silent_ms: contact.silent_ms,
+        epoch: contact.epoch,
+        recorded_at: contact.recorded_at,
     })
 }
 
@@ -172,7 +192,12 @@ fn set_silence<V: View>(txn: &mut Txn<V>, session: u64, silent_ms: u64) -> Resul
         Some(before) if silent_ms > 0 => before.epoch,
         _ => u64::from(txn.position.epoch.0),
     };
-    txn.put(key, &Contact { silent_ms, epoch })
+    let contact = Contact {
+        silent_ms,
+        epoch,
+        recorded_at: txn.position,
+    };
+    txn.put(key, &contact)
 }
 
 /// Removes records of a session that has ended. Returns whether none is left.

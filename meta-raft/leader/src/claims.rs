@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{SessionNote, session_note::Fact};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 
@@ -57,6 +58,8 @@ pub(crate) struct Claims {
     /// If the volume was ever taken back: a number that no inode has, and that differs each time.
     /// A claim on it says that the session has claimed the locks that it got before.
     pub(crate) take_back_mark: Option<u64>,
+    /// Earlier leaders have discarded the silence that was recorded up to this position.
+    pub(crate) silence_discarded: Position,
     notes: VecDeque<SessionNote>,
     is_writing: bool,
 }
@@ -215,6 +218,10 @@ impl Claims {
         claimant.is_some_and(|it| it.is_indexed && it.resets > 0)
     }
 
+    pub(crate) fn is_any_resetting(&self) -> bool {
+        self.sessions.keys().any(|it| self.is_resetting(*it))
+    }
+
     /// True once for a session that is not indexed: it is to return its delegations.
     pub(crate) fn begin_indexing(&mut self, session: u64) -> bool {
         let claimant = self.sessions.entry(session).or_default();
@@ -266,7 +273,7 @@ impl Claims {
 
     /// The notes may not have committed, and the task ends. Claims and releases keep their order
     /// for the next one. Resets are given up, because a fenced volume must still renew leases.
-    /// Its next leader therefore ignores the recorded silence.
+    /// If there are any, the caller must first discard the recorded silence.
     pub(crate) fn failed(&mut self, notes: Vec<SessionNote>) {
         self.is_writing = false;
         let later = std::mem::take(&mut self.notes);

@@ -321,12 +321,9 @@ impl Hub {
         soft.saw_settings(records.snapshot_view(|view| query::settings(view, id))?);
         if mirror.is_none() {
             soft.claims.take_back_mark = records.taken_back(id)?.map(|index| u64::MAX - index);
+            soft.claims.silence_discarded = records.silence_discarded(id)?;
             let timings = &self.shared.timings;
             records.snapshot_view(|view| soft.inherit(view, id, timings, was_led_here))?;
-        }
-        if records.volume(id).is_some_and(|it| it.fence.is_some()) {
-            // The last leader may have heard sessions while the fence store let it record nothing.
-            soft.excuse(began);
         }
         let made = Arc::new(VolumeSessions {
             id,

@@ -68,7 +68,7 @@ impl Leader {
                     break;
                 }
                 if !leader.write_notes(&volume, notes.clone()).await {
-                    volume.soft().claims.failed(notes);
+                    leader.give_up_notes(&volume, notes).await;
                     volume.noted.notify_waiters();
                     break;
                 }
@@ -94,6 +94,27 @@ impl Leader {
                 false
             }
         }
+    }
+
+    /// Lets the sessions whose silence could not be reset renew their leases, once no later leader
+    /// will count that silence.
+    async fn give_up_notes(&self, volume: &VolumeSessions, notes: Vec<v1::SessionNote>) {
+        {
+            let mut soft = volume.soft();
+            if !soft.claims.is_any_resetting() {
+                return soft.claims.failed(notes);
+            }
+        }
+        // Only this task records silence, so this also covers the resets that are queued meanwhile.
+        while !volume.soft().is_over() {
+            match self.node.discard_silence(volume.id).await {
+                // A node that has stopped renews no lease.
+                Ok(()) | Err(ProposeError::Fatal(_)) => break,
+                Err(error) => tracing::debug!(%error, "cannot discard the recorded silence"),
+            }
+            tokio::time::sleep(volume.lease / 10).await;
+        }
+        volume.soft().claims.failed(notes);
     }
 
     /// Waits until the records no longer call a session silent that has been heard. A lease that it

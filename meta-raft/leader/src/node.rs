@@ -37,6 +37,13 @@ pub trait Node: Send + Sync {
         None
     }
 
+    /// Commits that the silence of sessions that the volume has recorded so far no longer counts.
+    /// This is not part of the volume's history, so no fence store forbids it. The default suits a
+    /// node whose proposals fail only when its term ends.
+    fn discard_silence(&self, _volume: VolumeId) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Where the cluster's nodes are: at once, and after each change.
     fn peers(&self) -> BoxStream<'static, Vec<String>>;
 

@@ -25,6 +25,11 @@ pub trait Records: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// The volume's position at the last [`crate::Node::discard_silence`].
+    fn silence_discarded(&self, _volume: VolumeId) -> Result<Position, Corruption> {
+        Ok(Position::START)
+    }
+
     /// Says of the extents in these answers which of their segments lie in another region's bucket only.
     fn tell_elsewhere(
         &self,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use heliofs_proto::ids::{ClusterId, NodeId, VolumeId};
+use heliofs_proto::ids::{ClusterId, NodeId, Position, VolumeId};
 use heliofs_proto::v1::{self, FsError, command::Op, log_item::Item, response};
 use meta_core::{Corruption, View};
 use meta_leader::chores::Chore;
@@ -143,6 +143,22 @@ impl Node for Context {
         self.proposer.fences().left(volume)
     }
 
+    fn discard_silence(&self, volume: VolumeId) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            // A fenced volume's position stands still, so one entry is enough for a whole outage.
+            let head = self
+                .state
+                .snapshot_view(|view| reads::position(view, volume));
+            let discarded = self.state.last_silence_discard(volume);
+            if matches!((head, discarded), (Ok(Some(head)), Ok(discarded)) if head == discarded) {
+                return Ok(());
+            }
+            let op = v1::local_command::Op::DiscardSilence(volume.0);
+            // It is rejected only if the volume is gone, and its sessions with it.
+            self.proposer.propose_local(op).await.map(drop)
+        })
+    }
+
     fn peers(&self) -> BoxStream<'static, Vec<String>> {
         let members = WatchStream::new(self.members.clone());
         members.map(|members| addresses(&members)).boxed()
@@ -190,6 +206,10 @@ impl Records for State {
 
     fn taken_back(&self, volume: VolumeId) -> Result<Option<u64>, Corruption> {
         self.last_take_back(volume)
+    }
+
+    fn silence_discarded(&self, volume: VolumeId) -> Result<Position, Corruption> {
+        self.last_silence_discard(volume)
     }
 
     fn tell_elsewhere(

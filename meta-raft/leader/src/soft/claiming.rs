@@ -57,9 +57,13 @@ impl Soft {
             let Some(known) = self.sessions.get_mut(record.session) else {
                 continue;
             };
-            let silence = Duration::from_millis(record.silent_ms);
+            let mut silence = Duration::from_millis(record.silent_ms);
             are_all_current &= is_current(record.session);
-            if is_current(record.session) {
+            // The source of an earlier epoch may have heard the session without our knowledge.
+            let at = record.recorded_at;
+            if at <= self.claims.silence_discarded || at.epoch != position.epoch {
+                silence = silence.min(NEEDS_RESET);
+            } else if is_current(record.session) {
                 known.silent_before = silence.min(silence_max);
             }
             if record.epoch == u64::from(position.epoch.0) {

@@ -521,6 +521,7 @@ impl<'e> Group<'_, 'e> {
             Some(Op::VolumeCreate(create)) => self.volume_create(index, time, create),
             Some(Op::VolumeUpdate(update)) => self.volume_update(update),
             Some(Op::VolumeFence(fence)) => self.volume_fence(fence),
+            Some(Op::DiscardSilence(volume)) => self.discard_silence(VolumeId(*volume)),
             Some(Op::VolumeDestroy(destroy)) => self.volume_destroy(destroy),
             Some(Op::DeletionsDone(done)) => self.deletions_done(done),
             Some(Op::MirrorLoadBegin(begin)) => self.load_begin(begin),
@@ -660,6 +661,14 @@ impl<'e> Group<'_, 'e> {
         }
         known.record.fence.clone_from(&fence.fence);
         self.put_volume(volume);
+        Ok(LocalReply::Done)
+    }
+
+    fn discard_silence(&mut self, volume: VolumeId) -> Answer {
+        self.memory.known(volume)?;
+        let head = meta_core::query::head(&self.overlay, volume).map_err(ApplyError::from)?;
+        let position = local::encode_freed(head.ok_or(NO_SUCH_VOLUME)?.position);
+        self.put_local(&local::silence_discarded(volume), &position);
         Ok(LocalReply::Done)
     }
 

@@ -29,6 +29,7 @@
 //! | `e` volume | the key of the next extent to add to `E`; empty: all are there; no record: the build has not begun |
 //! | `segment-index` | RaftLogId: the last entry applied by a build that maintains `E` |
 //! | `T` volume | log index (u64) of the last entry that took a demotion back; from feature version 15 on |
+//! | `Q` volume | epoch (u32) and seq (u64) up to which the recorded silence of sessions is discarded; from feature version 15 on |
 //! | `W` volume | length of the deletion queue, u64 |
 //! | `P` volume, seq | log index (u64), epoch (u32), time (i64), replayed (1, since mirrors): `seq` is the volume's first command in that entry; sparse |
 
@@ -70,11 +71,13 @@ const DIRTY: u8 = b'U';
 const REGIONS: u8 = b'R';
 const BACKUP: u8 = b'B';
 const TAKEN_BACK: u8 = b'T';
+const SILENCE_DISCARDED: u8 = b'Q';
 const INDEX: u8 = b'E';
 const INDEX_CURSOR: u8 = b'e';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 20] = [
+const TAGS: [u8; 21] = [
+    SILENCE_DISCARDED,
     TAKEN_BACK,
     INDEX,
     INDEX_CURSOR,
@@ -120,6 +123,11 @@ pub(super) fn regions(volume: VolumeId) -> Vec<u8> {
 /// When a volume's demotion was last taken back.
 pub(super) fn taken_back(volume: VolumeId) -> Vec<u8> {
     key(TAKEN_BACK, volume, &[])
+}
+
+/// Up to which position the recorded silence of a volume's sessions does not count.
+pub(super) fn silence_discarded(volume: VolumeId) -> Vec<u8> {
+    key(SILENCE_DISCARDED, volume, &[])
 }
 
 /// Where a volume's backup is.

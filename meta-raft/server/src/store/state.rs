@@ -612,6 +612,13 @@ impl State {
         generation.last_place((from, to)).map_err(io_error)
     }
 
+    /// The position up to which the recorded silence of the volume's sessions does not count.
+    pub(crate) fn last_silence_discard(&self, volume: VolumeId) -> Result<Position, Corruption> {
+        let key = local::silence_discarded(volume);
+        let value = self.snapshot_view(|view| view.local().get(&key))?;
+        Ok(value.map_or(Position::START, |it| local::decode_freed(&it)))
+    }
+
     /// The index of the last entry that took back a demotion of the volume.
     pub(crate) fn last_take_back(&self, volume: VolumeId) -> Result<Option<u64>, Corruption> {
         let key = local::taken_back(volume);

@@ -213,3 +213,26 @@ fn a_take_back_is_recorded_for_later_leaders_if_the_volume_has_claims() {
         );
     }
 }
+
+#[test]
+fn discarded_silence_is_recorded_for_later_leaders_outside_the_history() {
+    let mut region = Region::new();
+    region.local(local_command::Op::VolumeCreate(v1::VolumeCreate {
+        name: "vol".to_owned(),
+        storage: storage(""),
+        settings: Some(v1::VolumeSettings {
+            core_level: meta_core::claims::CORE_LEVEL,
+            ..Default::default()
+        }),
+        ..Default::default()
+    }));
+    let at = region.head();
+    let discard = local_command::Op::DiscardSilence(VOLUME.0);
+    assert_eq!(region.local(discard), LocalReply::Done);
+    assert_eq!(region.head(), at);
+    let region = region.restarted();
+    assert_eq!(
+        meta_leader::Records::silence_discarded(&region.state, VOLUME),
+        Ok(at)
+    );
+}

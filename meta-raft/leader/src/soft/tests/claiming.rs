@@ -26,6 +26,7 @@ struct Log {
     sessions: [u64; 2],
     time: i64,
     taken_back: Option<u64>,
+    silence_discarded: Position,
 }
 
 fn settings(core_level: u32) -> Option<v1::VolumeSettings> {
@@ -134,6 +135,10 @@ impl crate::Records for Log {
 
     fn taken_back(&self, _: VolumeId) -> Result<Option<u64>, Corruption> {
         Ok(self.taken_back)
+    }
+
+    fn silence_discarded(&self, _: VolumeId) -> Result<Position, Corruption> {
+        Ok(self.silence_discarded)
     }
 
     fn tell_elsewhere(
@@ -472,22 +477,6 @@ fn after_each_take_back_every_leader_distrusts_a_session_until_its_report_has_co
             assert_eq!(in_doubt(&log), [true, false]);
         }
     }
-}
-
-#[test]
-fn a_session_that_was_heard_during_a_fence_outage_gets_its_whole_timeout() {
-    let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
-    log.volume.fence = Some(v1::FenceStore::default());
-    let (mut soft, later) = (log.elect(now), now + 20 * SECOND);
-    log.tick(&mut soft, later);
-    resume(&mut soft, log.sessions[0], &[], later);
-    let notes = soft.claims.take_notes();
-    soft.claims.failed(notes);
-    let (_hub, volume) = log.lead();
-    let mut soft = volume.soft();
-    let end = soft.began() + TIMEOUT;
-    assert!(soft.expired(end - SECOND, TIMEOUT).is_empty());
-    assert_eq!(soft.expired(end, TIMEOUT).len(), 2);
 }
 
 #[test]

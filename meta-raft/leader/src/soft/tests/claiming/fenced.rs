@@ -1,28 +1,47 @@
-//! A volume that cannot commit delays no other volume's survey.
+//! Sessions and surveys of a volume whose fence store may forbid commits.
 
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Instant;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use heliofs_proto::ids::{NodeId, VolumeId};
 use heliofs_proto::v1::{self, command::Op};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{Log, SECOND};
+use super::{Log, SECOND, resume};
 use crate::chores::Chore;
 use crate::damage::Damage;
-use crate::hub::VolumeSessions;
+use crate::hub::{Hub, VolumeSessions};
 use crate::leadership::Leadership;
 use crate::{Failed, Leader, Node, ProposeError, ReadError};
 
-/// Reports the volume of each proposal, and commits none.
-struct Fenced(mpsc::Sender<VolumeId>);
+/// A node that commits no command.
+enum Fenced {
+    /// Reports the volume of each proposal, which then waits forever.
+    Waiting(mpsc::Sender<VolumeId>),
+    /// Rejects proposals, and asks the test for the outcome of each discard.
+    Rejecting(mpsc::Sender<oneshot::Sender<Result<(), ProposeError>>>),
+}
 
 impl Node for Fenced {
     fn propose(&self, volume: VolumeId, _: Op) -> BoxFuture<'_, Result<v1::Reply, ProposeError>> {
-        self.0.try_send(volume).unwrap();
+        let Self::Waiting(proposed) = self else {
+            return Box::pin(async { Err(ProposeError::Fenced(String::new())) });
+        };
+        proposed.try_send(volume).unwrap();
         Box::pin(pending())
+    }
+
+    fn discard_silence(&self, _: VolumeId) -> BoxFuture<'_, Result<(), ProposeError>> {
+        let Self::Rejecting(discards) = self else {
+            return Box::pin(pending());
+        };
+        let (sender, outcome) = oneshot::channel();
+        discards.try_send(sender).unwrap();
+        Box::pin(async move { outcome.await.unwrap() })
     }
 
     fn propose_for_session<'a>(
@@ -56,18 +75,85 @@ impl Node for Fenced {
     }
 }
 
+fn leader(hub: Hub, node: Fenced) -> Arc<Leader> {
+    Arc::new(Leader {
+        id: NodeId(1),
+        node: Box::new(node),
+        hub,
+        leadership: watch::channel(Leadership::Leader { term: 1 }).1,
+        damage: Damage::default(),
+    })
+}
+
+/// A volume with a fence store, whose sessions have been silent for 20 seconds.
+fn silent_sessions() -> Log {
+    let (mut log, now) = (Log::new(meta_core::claims::CORE_LEVEL), Instant::now());
+    log.volume.fence = Some(v1::FenceStore::default());
+    let mut soft = log.elect(now);
+    log.tick(&mut soft, now + 20 * SECOND);
+    log
+}
+
+/// How many terms of 5 seconds it takes to reach a session timeout of 30 seconds.
+fn terms_until_expiry(mut log: Log) -> Option<u32> {
+    (1..10).find(|_| {
+        let (_hub, volume) = log.clone().lead();
+        let mut soft = volume.soft();
+        let end = soft.began() + 5 * SECOND;
+        log.tick(&mut soft, end);
+        !soft.expired(end, 30 * SECOND).is_empty()
+    })
+}
+
+#[test]
+fn silence_adds_up_across_leaders_of_a_volume_with_a_fence_store() {
+    assert_eq!(terms_until_expiry(silent_sessions()), Some(2));
+}
+
+#[test]
+fn discarded_silence_restarts_the_timeout_only_once() {
+    let mut log = silent_sessions();
+    let head = crate::reads::position(&log.records, VolumeId(1));
+    log.silence_discarded = head.unwrap().unwrap();
+    assert_eq!(terms_until_expiry(log), Some(6));
+}
+
+#[test]
+fn a_promotion_restarts_the_timeout_only_once() {
+    let mut log = silent_sessions();
+    log.run(Op::EpochBegin(v1::EpochBegin {
+        epoch: 2,
+        ..Default::default()
+    }));
+    assert_eq!(terms_until_expiry(log), Some(6));
+}
+
+#[tokio::test]
+async fn a_lease_is_renewed_during_a_fence_outage_only_after_the_silence_is_discarded() {
+    let log = silent_sessions();
+    let session = log.sessions[0];
+    let (hub, volume) = log.lead();
+    let (sender, mut discards) = mpsc::channel(1);
+    let leader = leader(hub, Fenced::Rejecting(sender));
+    let _frames = resume(&mut volume.soft(), session, &[], Instant::now());
+    leader.log_notes(&volume);
+    for outcome in [Err(ProposeError::Unknown), Ok(())] {
+        let discard = tokio::time::timeout(60 * SECOND, discards.recv()).await;
+        let contact = leader.log_contact(&volume, session);
+        assert!(contact.now_or_never().is_none());
+        discard.unwrap().unwrap().send(outcome).unwrap();
+    }
+    let contact = leader.log_contact(&volume, session);
+    tokio::time::timeout(60 * SECOND, contact).await.unwrap();
+}
+
 #[tokio::test]
 async fn a_fenced_volume_does_not_delay_the_survey_of_another() {
     let (hub, first) = Log::new(meta_core::claims::CORE_LEVEL).lead();
     let second = hub.volume(VolumeId(2)).unwrap().unwrap();
     let (sender, mut proposed) = mpsc::channel(2);
-    let driver = tokio::spawn(crate::drivers::survey::run(Arc::new(Leader {
-        id: NodeId(1),
-        node: Box::new(Fenced(sender)),
-        hub,
-        leadership: watch::channel(Leadership::Leader { term: 1 }).1,
-        damage: Damage::default(),
-    })));
+    let leader = leader(hub, Fenced::Waiting(sender));
+    let driver = tokio::spawn(crate::drivers::survey::run(leader));
     for volume in [first, second] {
         volume.soft().survey.current = Some(v1::OrphanSurvey::default());
         volume.soft().survey.is_outdated = true;
