@@ -3,6 +3,7 @@
 //! The copy is put together below a hidden name and gets its own at the end: it appears whole or not at all. It is no snapshot: what is
 //! changed in the source meanwhile may be copied in its old or its new form, file by file.
 
+mod audit;
 pub(crate) mod cloner;
 mod walk;
 
@@ -25,7 +26,7 @@ pub struct Cloned {
     /// The size of the files.
     pub bytes: u64,
     /// Whether directories of the source changed before they had been copied. Files that were
-    /// removed or moved during the copy may then be missing from it.
+    /// removed from the source during the copy may then be missing from it.
     pub source_changed: bool,
 }
 
@@ -47,7 +48,8 @@ pub fn require_root() -> Result<()> {
 /// # Errors
 ///
 /// Fails unless the process runs as root, if `from` or the parent of `to` is missing, if `to`
-/// exists, and if a mount cannot flush data that was closed before this call.
+/// exists, and if a mount cannot flush data that was closed before this call. Fails with
+/// [`ErrorKind::Stale`] if the copy might lack a file that was in the source throughout.
 pub async fn clone(
     target: &Target,
     from: &Path,
@@ -77,7 +79,7 @@ pub async fn clone_in(
     // A failure would rule out trees that are in use, and remove the last copy of deleted files.
     if source_changed {
         progress.note(
-            "warning: the source changed during the copy, so files that were removed or moved \
+            "warning: the source changed during the copy, so files that were removed from it \
              meanwhile may be missing",
         );
     }

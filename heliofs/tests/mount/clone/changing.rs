@@ -42,6 +42,16 @@ fn remove(parent: u64, name: &'static str) -> Op {
     })
 }
 
+fn rename(parent: u64, name: &'static str, new_parent: u64, new_name: &'static str) -> Op {
+    Op::Rename(v1::Rename {
+        parent,
+        name: name.into(),
+        new_parent,
+        new_name: new_name.into(),
+        ..v1::Rename::default()
+    })
+}
+
 impl Tree {
     fn start() -> (Cluster, Arc<Self>) {
         let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -178,6 +188,48 @@ fn a_clone_reports_a_file_that_was_removed_before_it_was_listed() {
     tree.run(create(tree.ino("source/large"), "last", FileKind::Fifo));
     let cloned = tree.clone_during(|tree| tree.run(remove(tree.ino("source/large"), "last")));
     assert!(cloned.unwrap().source_changed);
+    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
+}
+
+#[test]
+fn a_clone_fails_if_a_file_moves_to_a_place_that_was_already_listed() {
+    let (_cluster, tree) = Tree::start();
+    let (source, large) = (tree.ino("source"), tree.ino("source/large"));
+    let fails = |change: fn(&Tree)| {
+        tree.run(create(large, "last", FileKind::Fifo));
+        let error = tree.clone_during(change).unwrap_err();
+        assert_eq!(error.kind(), heliofs_sdk::ErrorKind::Stale);
+        assert!(error.message().contains("a file was moved"), "{error}");
+        assert_eq!(tree.entries(1), 1);
+        tree.run(remove(source, "new"));
+    };
+    fails(|tree| {
+        let large = tree.ino("source/large");
+        tree.run(rename(large, "last", tree.ino("source"), "new"));
+    });
+    fails(|tree| {
+        let large = tree.ino("source/large");
+        tree.run(create(tree.ino("source"), "new", FileKind::Directory));
+        tree.run(rename(large, "last", tree.ino("source/new"), "last"));
+    });
+    // The file is copied, but then discarded with its former directory.
+    fails(|tree| {
+        let source = tree.ino("source");
+        tree.run(rename(tree.ino("source/large"), "0", source, "new"));
+        tree.run(remove(source, "large"));
+    });
+}
+
+#[test]
+fn new_files_and_moves_of_copied_files_do_not_fail_a_clone() {
+    let (_cluster, tree) = Tree::start();
+    let change = |tree: &Tree| {
+        tree.run(create(tree.ino("source"), "new", FileKind::Directory));
+        let new = tree.ino("source/new");
+        tree.run(create(new, "file", FileKind::Fifo));
+        tree.run(rename(tree.ino("source/large"), "0", new, "moved"));
+    };
+    tree.clone_during(change).unwrap();
     assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
 }
 

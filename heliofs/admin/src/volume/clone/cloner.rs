@@ -18,6 +18,7 @@ use meta_core::limits::{CORE_LEVEL_SMALL_DATA, INODES_PER_COMMAND};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::audit::{Audit, Manifest, incomplete};
 use super::walk::{Job, Outcome, Pair, Walk};
 use crate::backup::restore::{Copier, until_cancelled};
 use crate::progress::{Progress, Stage, Unit};
@@ -26,7 +27,7 @@ use crate::volume::snapshot::layout;
 use crate::volume::{paths, unstored};
 
 /// Entries of a directory per question.
-const ENTRIES: u32 = 1024;
+pub(super) const ENTRIES: u32 = 1024;
 
 /// How often one name may be replaced while it is being copied.
 const REPLACED_MAX: usize = 100;
@@ -41,7 +42,7 @@ const FILES_PER_TURN: usize = 16;
 const RESTORED_AT_ONCE: usize = 256;
 
 /// Directories filled at once. Most have too few entries to keep the copy busy by themselves.
-const DIRECTORIES_AT_ONCE: usize = 64;
+pub(super) const DIRECTORIES_AT_ONCE: usize = 64;
 
 /// A copy is closed to others until it is complete. It gets its own mode at the end.
 const UNFINISHED_MODE: u32 = 0o700;
@@ -83,6 +84,7 @@ pub(crate) struct Cloner<'a> {
     /// The volume's time when the first inode of the copy was created.
     began: OnceLock<i64>,
     source_changed: AtomicBool,
+    manifest: Mutex<Manifest>,
 }
 
 /// What became of one name.
@@ -120,6 +122,7 @@ impl<'a> Cloner<'a> {
             bytes: AtomicU64::new(0),
             began: OnceLock::new(),
             source_changed: AtomicBool::new(false),
+            manifest: Mutex::default(),
         }
     }
 
@@ -299,6 +302,7 @@ impl<'a> Cloner<'a> {
             Copied::Whole => return Ok(None),
             Copied::Gone => return Err(source_removed()),
         };
+        self.note(|it| *it = Manifest::default());
         let (mut walk, mut running) = (Walk::new(top.clone()), FuturesUnordered::new());
         loop {
             while running.len() < DIRECTORIES_AT_ONCE
@@ -315,16 +319,45 @@ impl<'a> Cloner<'a> {
                 None => break,
             }
         }
+        let audited = self.audit(top.target).await;
         // The entries of a removed directory look as if they had been deleted one by one. The trash
         // gives it another parent.
         let now = self.unless_removed(source.attr.ino).await?;
         if now.is_none_or(|now| now.parent != source.attr.parent) {
             return Err(source_removed());
         }
+        audited?;
         // The top is last, because its mode opens the copy to others.
         self.dress(&top.source, top.target, source.instead_of_acl.as_ref())
             .await?;
         Ok(Some(top.target))
+    }
+
+    /// Only clones are audited. A restore's source cannot change, and a scheduled snapshot of a
+    /// busy tree is better than none.
+    fn note(&self, change: impl FnOnce(&mut Manifest)) {
+        if matches!(self.kind, Kind::Clone) {
+            change(&mut self.manifest.lock());
+        }
+    }
+
+    /// Fails if the source has an inode that is older than the copy `hidden` and missing from it.
+    async fn audit(&self, hidden: u64) -> Result<()> {
+        let manifest = std::mem::take(&mut *self.manifest.lock());
+        let uncopied = Audit::new(self.source, manifest, hidden).uncopied().await?;
+        // No birth time is ahead of the volume's time, so an old file never passes for a new one.
+        let began = *self.began.get().expect("the top has been created");
+        let mut attrs = stream::iter(uncopied)
+            .map(|ino| self.unless_removed(ino))
+            .buffer_unordered(self.at_once);
+        while let Some(attr) = attrs.try_next().await? {
+            if attr.is_some_and(|it| it.btime <= began) {
+                return Err(incomplete(
+                    "a file was moved during the copy, and would be missing from it",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// The attributes of an original that still has a name. `rmr` takes a directory's name before it
@@ -372,6 +405,7 @@ impl<'a> Cloner<'a> {
             return Err(keeps_changing(&pair.name));
         }
         self.remove(parent.target, &pair.name).await?;
+        self.note(|it| it.discarded(pair.target));
         if let Copied::Directory(mut next) = self.named(None, parent, &pair.name).await? {
             next.replaced = pair.replaced + 1;
             outcome.directories.push(*next);
@@ -397,6 +431,7 @@ impl<'a> Cloner<'a> {
             }
             Err(error) => return Err(error.into()),
         };
+        self.note(|it| it.listed(pair.target, pair.source.ino, &page));
         // A name that was removed before this listing has left no other trace.
         if page.dir.map(|it| it.ctime) > self.began.get().copied() {
             self.source_changed.store(true, Ordering::Relaxed);
@@ -467,6 +502,7 @@ impl<'a> Cloner<'a> {
             self.bytes.fetch_add(reply.value, Ordering::Relaxed);
             for (entry, outcome) in entries.iter().zip(&reply.files) {
                 if outcome.error == FsError::None as i32 {
+                    self.note(|it| it.copied(parent, entry.ino));
                     self.count(0);
                 } else {
                     left.push(entry.clone());
@@ -506,7 +542,14 @@ impl<'a> Cloner<'a> {
                     Err(error) if is_live && error.kind() == ErrorKind::AlreadyExists => {
                         return Ok(Copied::Whole);
                     }
-                    copied => return copied,
+                    Err(error) => return Err(error),
+                    Ok(copied) => {
+                        self.note(|it| it.copied(pair.target, attr.ino));
+                        if let Copied::Directory(below) = &copied {
+                            self.note(|it| it.created(below.target, pair.target));
+                        }
+                        return Ok(copied);
+                    }
                 }
             }
             match self.source.lookup(Ino(pair.source.ino), name.clone()).await {

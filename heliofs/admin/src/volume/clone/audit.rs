@@ -1,0 +1,244 @@
+//! Checks that a clone lacks no file that was in its source throughout the copy.
+//!
+//! A walk misses a file that moves from a place that it has yet to list to one that it has listed.
+//! A second walk can miss it in the same way, so the audit needs the source's entries at one moment.
+//! It has them once two successive listings of every directory agree, and all the first ones
+//! precede all the second ones.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use futures::stream::{FuturesUnordered, TryStreamExt};
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::{DirPage, FileKind, FsError};
+use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::{ClientError, Session};
+
+use super::cloner::{DIRECTORIES_AT_ONCE, ENTRIES};
+
+/// How often the whole tree is listed before the audit gives up.
+const PASSES_MAX: usize = 8;
+
+/// How often the directories that have changed are listed between two such passes.
+const ROUNDS_MAX: usize = 50;
+
+/// What a copy has listed and copied. Its keys are the directories of the copy.
+#[derive(Default)]
+pub(super) struct Manifest {
+    /// The original of each directory, and the fingerprint of its listing.
+    listings: HashMap<u64, (u64, u64)>,
+    /// A bitmap of the originals in each directory, whose inode numbers are mostly adjacent.
+    copied: HashMap<(u64, u64), u64>,
+    /// Each subdirectory with its parent. Parents come first.
+    parents: Vec<(u64, u64)>,
+    discarded: HashSet<u64>,
+}
+
+impl Manifest {
+    pub(super) fn listed(&mut self, directory: u64, original: u64, page: &DirPage) {
+        let (_, sum) = self.listings.entry(directory).or_insert((original, 0));
+        *sum = fingerprint(*sum, page);
+    }
+
+    pub(super) fn copied(&mut self, directory: u64, original: u64) {
+        let (word, bit) = place_in_bitmap(original);
+        *self.copied.entry((directory, word)).or_default() |= bit;
+    }
+
+    pub(super) fn created(&mut self, directory: u64, parent: u64) {
+        self.parents.push((directory, parent));
+    }
+
+    /// The directory was removed from the copy, with everything below it.
+    pub(super) fn discarded(&mut self, directory: u64) {
+        self.discarded.insert(directory);
+    }
+}
+
+fn place_in_bitmap(ino: u64) -> (u64, u64) {
+    (ino / 64, 1 << (ino % 64))
+}
+
+/// Adds a page to the fingerprint of those before it. The change time reveals an entry that came
+/// and went.
+fn fingerprint(before: u64, page: &DirPage) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (before, page.dir.map(|it| it.ctime)).hash(&mut hasher);
+    for entry in &page.entries {
+        (entry.cookie, entry.ino).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+#[derive(PartialEq, Eq)]
+struct Entry {
+    cookie: u64,
+    ino: u64,
+    kind: FileKind,
+}
+
+#[derive(Default)]
+struct Listing {
+    directory: u64,
+    entries: Vec<Entry>,
+    pages: usize,
+    fingerprint: u64,
+}
+
+/// A directory that has been removed is empty.
+async fn list(session: &Session, directory: u64) -> Result<Listing> {
+    let mut listing = Listing {
+        directory,
+        ..Listing::default()
+    };
+    loop {
+        let after = listing.entries.last().map_or(0, |it| it.cookie);
+        listing.pages += 1;
+        let page = match session
+            .read_dir(Ino(directory), after, ENTRIES, false)
+            .await
+        {
+            Ok((page, _)) => page,
+            Err(ClientError::Verdict(FsError::Stale)) => return Ok(listing),
+            Err(error) => return Err(error.into()),
+        };
+        listing.fingerprint = fingerprint(listing.fingerprint, &page);
+        listing.entries.extend(page.entries.iter().map(|it| Entry {
+            cookie: it.cookie,
+            ino: it.ino,
+            kind: it.kind(),
+        }));
+        if page.end || page.entries.is_empty() {
+            return Ok(listing);
+        }
+    }
+}
+
+/// Compares the source with a [`Manifest`]. Its inode numbers are those of the source.
+pub(super) struct Audit<'a> {
+    session: &'a Session,
+    /// The top of the copy, which may be inside the source.
+    hidden: u64,
+    copied: HashMap<u64, u64>,
+    /// The fingerprint of the latest listing of each directory.
+    fingerprints: HashMap<u64, u64>,
+    /// The directories that have changed or appeared since the copy listed the source.
+    busy: HashSet<u64>,
+    uncopied: HashSet<u64>,
+}
+
+impl<'a> Audit<'a> {
+    pub(super) fn new(session: &'a Session, manifest: Manifest, hidden: u64) -> Self {
+        let mut discarded = manifest.discarded;
+        for (directory, parent) in manifest.parents {
+            if discarded.contains(&parent) {
+                discarded.insert(directory);
+            }
+        }
+        let mut copied: HashMap<u64, u64> = HashMap::new();
+        for ((directory, word), bits) in manifest.copied {
+            if !discarded.contains(&directory) {
+                *copied.entry(word).or_default() |= bits;
+            }
+        }
+        let mut listings = manifest.listings;
+        listings.retain(|directory, _| !discarded.contains(directory));
+        Self {
+            session,
+            hidden,
+            copied,
+            fingerprints: listings.into_values().collect(),
+            busy: HashSet::new(),
+            uncopied: HashSet::new(),
+        }
+    }
+
+    /// Returns inodes that the copy lacks, among them all that the source had at one moment.
+    pub(super) async fn uncopied(mut self) -> Result<HashSet<u64>> {
+        for _ in 0..PASSES_MAX {
+            let mut idle: Vec<u64> = self.fingerprints.keys().copied().collect();
+            idle.retain(|it| !self.busy.contains(it));
+            if self.changed_among(idle).await?.is_empty() {
+                return Ok(self.uncopied);
+            }
+            self.capture_busy().await?;
+        }
+        Err(too_busy())
+    }
+
+    /// Lists the busy directories until it has their entries at one moment. They are few, so that
+    /// takes a much shorter pause of the writers than a pass over the tree would.
+    async fn capture_busy(&mut self) -> Result<()> {
+        // One directory may keep changing, because its listing can define the moment.
+        let mut exempt: Option<u64> = None;
+        for _ in 0..ROUNDS_MAX {
+            let mut others: Vec<u64> = self.busy.iter().copied().collect();
+            others.retain(|it| Some(*it) != exempt);
+            let changed = self.changed_among(others).await?;
+            let Some(directory) = changed.first().copied() else {
+                return Ok(());
+            };
+            let listing = list(self.session, directory).await?;
+            self.record(&listing);
+            // Several pages show one moment if entries were only added at the end meanwhile.
+            let is_atomic = listing.pages == 1 || {
+                let again = list(self.session, directory).await?;
+                again.entries.starts_with(&listing.entries)
+            };
+            exempt = is_atomic.then_some(directory);
+        }
+        Err(too_busy())
+    }
+
+    async fn changed_among(&mut self, mut directories: Vec<u64>) -> Result<Vec<u64>> {
+        let session = self.session;
+        let (mut changed, mut running) = (Vec::new(), FuturesUnordered::new());
+        loop {
+            while running.len() < DIRECTORIES_AT_ONCE
+                && let Some(directory) = directories.pop()
+            {
+                running.push(list(session, directory));
+            }
+            let Some(listing) = running.try_next().await? else {
+                return Ok(changed);
+            };
+            if self.record(&listing) {
+                changed.push(listing.directory);
+            }
+        }
+    }
+
+    /// Returns whether the listing differs from the previous one.
+    fn record(&mut self, listing: &Listing) -> bool {
+        for entry in &listing.entries {
+            if entry.ino == self.hidden {
+                continue;
+            }
+            let (word, bit) = place_in_bitmap(entry.ino);
+            if self.copied.get(&word).is_none_or(|bits| bits & bit == 0) {
+                self.uncopied.insert(entry.ino);
+            }
+            if entry.kind == FileKind::Directory && !self.fingerprints.contains_key(&entry.ino) {
+                self.busy.insert(entry.ino);
+            }
+        }
+        let previous = self
+            .fingerprints
+            .insert(listing.directory, listing.fingerprint);
+        let has_changed = previous != Some(listing.fingerprint);
+        if has_changed {
+            self.busy.insert(listing.directory);
+        }
+        has_changed
+    }
+}
+
+fn too_busy() -> Error {
+    incomplete("the source's directories change too often to verify that the copy is complete")
+}
+
+pub(super) fn incomplete(reason: &str) -> Error {
+    Error::new(reason)
+        .with_kind(ErrorKind::Stale)
+        .hint("nothing was copied; try again, or pause the programs that change the source")
+}
