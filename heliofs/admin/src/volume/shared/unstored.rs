@@ -50,16 +50,34 @@ pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result
 pub(crate) async fn store_below(
     session: &Session,
     path: &Path,
-    say: impl Fn(String),
+    say: impl Fn(String) + Sync,
 ) -> Result<()> {
     let path = Bytes::copy_from_slice(path.as_os_str().as_encoded_bytes());
-    // The walk recalls delegations, so it may wait for a mount that cannot flush. A call for the
-    // whole volume covers the path too, and reports such a mount.
-    let below = match tokio::time::timeout(WAIT, session.walk(path)).await {
-        Ok(walked) => walked?.0.last().map_or(0, |attr| attr.ino),
-        Err(_elapsed) => 0,
+    let walk = async {
+        let (attrs, _) = session.walk(path).await?;
+        Ok::<_, Error>(attrs.last().map_or(0, |attr| attr.ino))
     };
-    store(session, below, say).await
+    let say = &say;
+    store_after_walk(walk, move |below| store(session, below, say)).await
+}
+
+/// The walk recalls delegations, so it may wait for a mount that cannot flush. A call for the whole
+/// volume covers the path too, and reports such a mount. It also waits for failed mounts outside
+/// the path, so it runs only until the walk ends.
+async fn store_after_walk<F: Future<Output = Result<()>>>(
+    walk: impl Future<Output = Result<u64>>,
+    store: impl Fn(u64) -> F,
+) -> Result<()> {
+    let whole_volume = store(0);
+    let delayed = async move {
+        tokio::time::sleep(WAIT).await;
+        whole_volume.await
+    };
+    let below = tokio::select! {
+        below = walk => below?,
+        stored = delayed => return stored,
+    };
+    store(below).await
 }
 
 async fn store(session: &Session, below: u64, say: impl Fn(String)) -> Result<()> {
@@ -90,5 +108,36 @@ async fn store(session: &Session, below: u64, say: impl Fn(String)) -> Result<()
             said = Instant::now();
         }
         (call, sessions) = (stored.call, stored.sessions);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_walk_does_not_make_a_copy_wait_for_a_failed_mount_elsewhere() {
+        let walk = async {
+            tokio::time::sleep(2 * WAIT).await;
+            Ok::<u64, Error>(7)
+        };
+        let stored = store_after_walk(walk, |below| async move {
+            if below != 7 {
+                pending::<()>().await;
+            }
+            Ok::<(), Error>(())
+        });
+        let stored = tokio::time::timeout(10 * WAIT, stored).await;
+        assert!(matches!(stored, Ok(Ok(()))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_mount_that_cannot_flush_is_reported_while_it_blocks_the_walk() {
+        let stored = store_after_walk(pending::<Result<u64>>(), |_| async {
+            Err::<(), Error>(Error::new("the bucket is full"))
+        });
+        assert!(stored.await.is_err());
     }
 }
