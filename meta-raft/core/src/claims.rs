@@ -248,7 +248,7 @@ pub(crate) fn index_delegations<V: View>(
     for change in overlay.changes_in(keys::tag_range(volume, Tag::Inode)) {
         let holder = |value: &Option<Bytes>| -> Result<Option<u64>, Corruption> {
             let Some(value) = value else { return Ok(None) };
-            let holder = InodeRecord::decode(&change.key, value)?.holder;
+            let holder = InodeRecord::decode_holder(&change.key, value)?;
             Ok(holder.map(|holder| holder.session.0))
         };
         let (old, new) = (holder(&change.old)?, holder(&change.new)?);
@@ -287,7 +287,9 @@ pub(crate) fn date_orphans<V: View>(
     record: &OrphanRecord,
 ) -> Result<(), Corruption> {
     for change in overlay.changes_in(keys::tag_range(volume, Tag::Orphan)) {
-        if change.new.is_some() {
+        if let Some(new) = &change.new
+            && OrphanRecord::decode(&change.key, new)?.since != record.since
+        {
             overlay.set(change.key, Some(record.encode()))?;
         }
     }

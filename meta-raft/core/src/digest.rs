@@ -32,7 +32,20 @@ pub fn bucket(key: &[u8]) -> u8 {
     xxhash_rust::xxh3::xxh3_64(key) as u8
 }
 
+/// Equals [`hash_in_parts`]. Copying a small record costs less than setting up a streaming hasher.
 fn hash(key: &[u8], value: &[u8]) -> u128 {
+    let mut buffer = [0_u8; 192];
+    let value_at = 8 + key.len();
+    let Some(whole) = buffer.get_mut(..value_at + value.len()) else {
+        return hash_in_parts(key, value);
+    };
+    whole[..8].copy_from_slice(&(key.len() as u64).to_le_bytes());
+    whole[8..value_at].copy_from_slice(key);
+    whole[value_at..].copy_from_slice(value);
+    xxhash_rust::xxh3::xxh3_128(whole)
+}
+
+fn hash_in_parts(key: &[u8], value: &[u8]) -> u128 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     // The key's length separates key and value, so that moving a byte between them changes the hash.
     hasher.update(&(key.len() as u64).to_le_bytes());
@@ -131,6 +144,15 @@ mod tests {
         assert_eq!(long_way, direct);
         assert_ne!(direct.total(), 0);
         assert_eq!(Sums::from_bytes(&direct.to_bytes()), Some(direct));
+    }
+
+    #[test]
+    fn both_ways_to_hash_a_record_agree() {
+        let bytes: Vec<u8> = (0..=u8::MAX).collect();
+        for length in 5..bytes.len() {
+            let (key, value) = bytes[..length].split_at(5);
+            assert_eq!(hash(key, value), hash_in_parts(key, value));
+        }
     }
 
     #[test]

@@ -20,6 +20,12 @@ use crate::records::{
 use crate::view::{Overlay, Remembered, View};
 use crate::{claims, keys};
 
+/// Inode numbers this close belong to one run. Passing over a record costs a fraction of a lookup.
+const RUN_GAP_MAX: u64 = 4;
+
+/// A scan costs several lookups, so shorter runs are not read ahead.
+const RUN_INODES_MIN: usize = 8;
+
 /// Why an op did not succeed.
 #[derive(Debug)]
 pub(crate) enum OpError {
@@ -184,6 +190,26 @@ impl<V: View> Txn<V> {
         records_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
         self.overlay.scan(from, to, records_max)
+    }
+
+    /// Announces reads of these kinds of records of many inodes. Files that were created together
+    /// have neighbouring numbers, and one scan then replaces their lookups. No result changes.
+    pub(crate) fn read_ahead(
+        &mut self,
+        tags: &[keys::Tag],
+        mut inos: Vec<u64>,
+    ) -> Result<(), Corruption> {
+        inos.sort_unstable();
+        let runs = inos.chunk_by(|before, next| next - before <= RUN_GAP_MAX);
+        for run in runs.filter(|run| run.len() >= RUN_INODES_MIN) {
+            let records_max = run.len() * RUN_GAP_MAX as usize;
+            for tag in tags {
+                let (from, _) = keys::number_range(self.volume, *tag, run[0]);
+                let (_, to) = keys::number_range(self.volume, *tag, run[run.len() - 1]);
+                self.overlay.base_mut().read_ahead(from, to, records_max)?;
+            }
+        }
+        Ok(())
     }
 
     /// Records that this command has set so far.

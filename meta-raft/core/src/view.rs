@@ -1,10 +1,13 @@
 //! The reads that ops need, and changes on top of them.
 
-use std::cell::RefCell;
+mod remembered;
+
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 
+pub(crate) use self::remembered::Remembered;
 use crate::change::{Change, Corruption};
 use crate::keys;
 
@@ -94,48 +97,6 @@ impl View for BTreeMap<Bytes, Bytes> {
     }
 }
 
-/// Asks a view that does not change for each record once. A command reads one to check it, to change it, and to tell what it was.
-pub(crate) struct Remembered<V> {
-    base: V,
-    read: RefCell<BTreeMap<Vec<u8>, Option<Bytes>>>,
-}
-
-impl<V> Remembered<V> {
-    pub(crate) fn new(base: V) -> Self {
-        let read = RefCell::default();
-        Self { base, read }
-    }
-}
-
-impl<V: View> View for Remembered<V> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
-        if let Some(value) = self.read.borrow().get(key) {
-            return Ok(value.clone());
-        }
-        let value = self.base.get(key)?;
-        self.read.borrow_mut().insert(key.to_vec(), value.clone());
-        Ok(value)
-    }
-
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        records_max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
-        self.base.scan(from, to, records_max)
-    }
-
-    fn scan_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        records_max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
-        self.base.scan_back(from, to, records_max)
-    }
-}
-
 /// A view with changes on top that are not written yet. A group of commands is applied to one overlay, one after the other, and
 /// written as one batch.
 #[derive(Debug)]
@@ -159,14 +120,19 @@ impl<V: View> Overlay<V> {
         }
     }
 
+    pub(crate) fn base_mut(&mut self) -> &mut V {
+        &mut self.base
+    }
+
     /// Adds or replaces (`Some`) or removes (`None`) a record.
     pub fn set(&mut self, key: Bytes, new: Option<Bytes>) -> Result<(), Corruption> {
-        if let Some(slot) = self.changes.get_mut(&key) {
-            slot.new = new;
-            return Ok(());
+        match self.changes.entry(key) {
+            Entry::Occupied(slot) => slot.into_mut().new = new,
+            Entry::Vacant(slot) => {
+                let old = self.base.get(slot.key())?;
+                slot.insert(Slot { old, new });
+            }
         }
-        let old = self.base.get(&key)?;
-        self.changes.insert(key, Slot { old, new });
         Ok(())
     }
 
@@ -209,14 +175,12 @@ impl<V: View> Overlay<V> {
     /// Takes over the changes of one command, which was applied to a view over this overlay.
     pub fn absorb(&mut self, changes: &[Change]) {
         for change in changes {
-            match self.changes.get_mut(&change.key) {
-                Some(slot) => slot.new = change.new.clone(),
-                None => {
-                    let slot = Slot {
-                        old: change.old.clone(),
-                        new: change.new.clone(),
-                    };
-                    self.changes.insert(change.key.clone(), slot);
+            let new = change.new.clone();
+            match self.changes.entry(change.key.clone()) {
+                Entry::Occupied(slot) => slot.into_mut().new = new,
+                Entry::Vacant(slot) => {
+                    let old = change.old.clone();
+                    slot.insert(Slot { old, new });
                 }
             }
         }

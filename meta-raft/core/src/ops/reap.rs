@@ -48,7 +48,9 @@ pub(crate) fn reap_many<V: View>(txn: &mut Txn<V>, op: &v1::ReapMany) -> OpResul
     }
     let (mut reply, mut balance) = (v1::Reply::default(), Balance::default());
     let (mut records_left, mut payers) = (IN_PLACE_RECORDS_MAX, BTreeSet::new());
-    for ino in op.inos.iter().take(INODES_PER_COMMAND).copied().map(Ino) {
+    let inos = &op.inos[..op.inos.len().min(INODES_PER_COMMAND)];
+    txn.read_ahead(&[Tag::Inode, Tag::Extent, Tag::Orphan], inos.to_vec())?;
+    for ino in inos.iter().copied().map(Ino) {
         match orphan(txn, ino) {
             Ok(Some(inode)) => {
                 let is_new = payers.insert((inode.quota, inode.uid, inode.gid));

@@ -7,7 +7,7 @@ use super::{dir, trash, upload};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::limits::{CORE_LEVEL_SMALL_DATA, DIRECTORIES_PER_STEP, ENTRIES_PER_STEP};
-use crate::records::{CookieRecord, InodeRecord, Record, RemoveTreeRecord};
+use crate::records::{CookieRecord, InodeRecord, NameRecord, Record, RemoveTreeRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
@@ -105,14 +105,21 @@ fn empty<V: View>(
     let (first, last) = keys::number_range(volume, Tag::Cookie, ino.0);
     let page = txn.scan(&first, &last, room)?;
     let removed = page.len();
-    for (key, value) in page {
-        let by_cookie = CookieRecord::decode(&key, &value)?;
+    let entries = page
+        .iter()
+        .map(|(key, value)| CookieRecord::decode(key, value));
+    let entries = entries.collect::<Result<Vec<_>, Corruption>>()?;
+    let children = entries.iter().map(|entry| entry.ino.0).collect();
+    txn.read_ahead(&[Tag::Inode, Tag::Orphan], children)?;
+    for ((key, value), by_cookie) in page.into_iter().zip(entries) {
         // Links to a directory are not counted here: the directory has none itself.
         dir.size = dir.size.saturating_sub(by_cookie.name.len() as u64);
         // In the trash two entries may have come to have one name.
-        let named = txn.entry(ino, &by_cookie.name)?;
-        if named.is_some_and(|entry| Some(entry.cookie) == keys::number(&key, 1)) {
-            txn.remove(keys::name(volume, ino, &by_cookie.name))?;
+        let name = keys::name(volume, ino, &by_cookie.name);
+        if let Some(named) = txn.get_bytes(&name)?
+            && Some(NameRecord::decode(&name, &named)?.cookie) == keys::number(&key, 1)
+        {
+            txn.remove_scanned(name, named);
         }
         txn.remove_scanned(key, value);
         txn.touch_entry(ino, by_cookie.name);

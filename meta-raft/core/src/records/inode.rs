@@ -78,6 +78,14 @@ const XATTR_BLOCKS_SHIFT: u32 = 23;
 const XATTR_BLOCK_BYTES: u64 = 4096;
 
 impl InodeRecord {
+    /// The holder in a stored inode. Most have a version without one, and are not decoded.
+    pub(crate) fn decode_holder(key: &[u8], value: &Bytes) -> Result<Option<Holder>, Corruption> {
+        if matches!(value.first(), Some(1..=4)) {
+            return Ok(None);
+        }
+        Ok(Self::decode(key, value)?.holder)
+    }
+
     /// The `AttrFlag` bits alone.
     pub(crate) fn attr_flags(&self) -> u32 {
         self.flags & ((1 << XATTR_BLOCKS_SHIFT) - 1)

@@ -1,5 +1,7 @@
 //! Feature version 15: cloning, removing and reaping many files with one command.
 
+use std::cell::Cell;
+
 use meta_core::query;
 
 use super::*;
@@ -94,6 +96,71 @@ fn a_tree_of_small_directories_is_freed_with_few_commands_and_no_search() {
         assert_eq!(reap(&mut volume, reply.orphans), 1);
     }
     assert_eq!(usage(&volume), (1, 0));
+}
+
+/// The lookups and scans that a command makes.
+fn reads(volume: &Volume, op: Op) -> usize {
+    use meta_core::{Corruption, View};
+    type Page = Result<Vec<(Bytes, Bytes)>, Corruption>;
+    struct Counted<V>(V, Cell<usize>);
+    impl<V> Counted<V> {
+        fn read(&self) -> &V {
+            self.1.set(self.1.get() + 1);
+            &self.0
+        }
+    }
+    impl<V: View> View for Counted<V> {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
+            self.read().get(key)
+        }
+
+        fn scan(&self, from: &[u8], to: &[u8], max: usize) -> Page {
+            self.read().scan(from, to, max)
+        }
+
+        fn scan_back(&self, from: &[u8], to: &[u8], max: usize) -> Page {
+            self.read().scan_back(from, to, max)
+        }
+    }
+
+    let command = v1::Command {
+        volume: VOLUME.0,
+        op: Some(op),
+        ..Default::default()
+    };
+    let (view, time) = (
+        Counted(&volume.records, Cell::new(0)),
+        UnixNanos(volume.time),
+    );
+    let applied = apply(&view, Stamp { time }, &command).unwrap();
+    assert_eq!(applied.reply.error(), FsError::None);
+    view.1.get()
+}
+
+#[test]
+fn freeing_neighbouring_files_looks_up_only_their_names() {
+    const FILES: usize = 100;
+    const READS_PER_COMMAND: usize = 20;
+    let mut volume = volume();
+    let tree = ino(&volume.run(mkdir(ROOT, "tree")).unwrap());
+    for number in 0..FILES {
+        file(&mut volume, tree, number.to_string(), 1);
+        if number % 10 == 0 {
+            file(&mut volume, ROOT, number.to_string(), 2);
+        }
+    }
+    let remove = Op::RemoveTree(v1::RemoveTree {
+        parent: ROOT,
+        name: "tree".into(),
+    });
+    let intent = volume.run(remove).unwrap().value;
+    let step = Op::RemoveTreeStep(v1::RemoveTreeStep { intent });
+    assert!(reads(&volume, step.clone()) <= FILES + READS_PER_COMMAND);
+    let inos = volume.run(step).unwrap().orphans;
+    let all = Op::ReapMany(v1::ReapMany { inos: inos.clone() });
+    assert!(reads(&volume, all) <= READS_PER_COMMAND);
+    assert_eq!(reap(&mut volume, inos), 1);
+    assert_eq!(usage(&volume), (11, 20));
 }
 
 #[test]

@@ -13,8 +13,8 @@ const RANGES_MAX: usize = 64;
 struct Range {
     start: Bytes,
     end: Bytes,
-    /// The value of [`Emptied::learned`] when it last grew.
-    learned: u64,
+    /// The value of [`Emptied::used`] when it last grew or was skipped.
+    used: u64,
 }
 
 /// What is known to be empty.
@@ -22,7 +22,7 @@ struct Range {
 pub(super) struct Emptied {
     /// Disjoint and ascending, because every write searches them.
     ranges: Vec<Range>,
-    learned: u64,
+    used: u64,
 }
 
 impl Emptied {
@@ -32,19 +32,22 @@ impl Emptied {
     }
 
     /// Where a scan from `from` may begin: there is no record before.
-    pub(super) fn skip(&self, from: &[u8]) -> Option<Bytes> {
-        Some(self.ranges[self.containing(from)?].end.clone())
+    pub(super) fn skip(&mut self, from: &[u8]) -> Option<Bytes> {
+        let at = self.containing(from)?;
+        self.used += 1;
+        self.ranges[at].used = self.used;
+        Some(self.ranges[at].end.clone())
     }
 
     /// There is no record in `[from, to)`, where `from` is less than `to`.
     pub(super) fn learn(&mut self, from: &[u8], to: Bytes) {
         let first = self.ranges.partition_point(|it| it.end[..] <= *from);
         let beyond = self.ranges.partition_point(|it| it.start < to);
-        self.learned += 1;
+        self.used += 1;
         let mut range = Range {
             start: Bytes::copy_from_slice(from),
             end: to,
-            learned: self.learned,
+            used: self.used,
         };
         for overlapped in self.ranges.drain(first..beyond) {
             range.start = std::cmp::min(range.start, overlapped.start);
@@ -52,8 +55,8 @@ impl Emptied {
         }
         self.ranges.insert(first, range);
         if self.ranges.len() > RANGES_MAX {
-            let oldest = self.ranges.iter().map(|it| it.learned).min();
-            self.ranges.retain(|it| Some(it.learned) != oldest);
+            let oldest = self.ranges.iter().map(|it| it.used).min();
+            self.ranges.retain(|it| Some(it.used) != oldest);
         }
     }
 
@@ -116,6 +119,16 @@ mod tests {
         assert_eq!(emptied.skip(b"c").as_deref(), Some(&b"e"[..]));
         assert_eq!(emptied.skip(b"e"), None);
         assert_eq!(emptied.skip(b"x").as_deref(), Some(&b"z"[..]));
+    }
+
+    #[test]
+    fn a_range_in_use_outlasts_newer_ones() {
+        let mut emptied = Emptied::default();
+        emptied.learn(b"b", Bytes::from_static(b"f"));
+        for n in 150..=u8::MAX {
+            emptied.learn(&[n], Bytes::copy_from_slice(&[n, 1]));
+            assert!(emptied.skip(b"b").is_some());
+        }
     }
 
     #[test]
