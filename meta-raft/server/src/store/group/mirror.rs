@@ -406,16 +406,16 @@ impl<'e> Group<'_, 'e> {
             ));
         }
         incoming.record.parts += 1;
-        let mut summed = BTreeMap::new();
         for record in &load.records {
             incoming.sums.add(&record.key, &record.value);
-            let bucket = meta_core::digest::bucket(&record.key);
-            summed.insert(bucket, incoming.sums.get(bucket));
         }
+        let sums = incoming.sums.clone();
         let record = incoming.record.encode_to_vec();
         // Not `put_volume`: nothing that anybody watches has changed.
         self.put_sealed(&local::incoming(volume), &record);
-        for (bucket, sum) in summed {
+        // A part has thousands of records, so it changes all sums.
+        for bucket in 0..=u8::MAX {
+            let sum = sums.get(bucket);
             self.put_local(&local::incoming_sum(volume, bucket), &sum.to_le_bytes());
         }
         let places = self.generation.halves.places();

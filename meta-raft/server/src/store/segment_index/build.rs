@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use heliofs_proto::ids::VolumeId;
+use heliofs_proto::ids::{Position, VolumeId};
 use meta_core::keys::{self, Tag};
 use meta_core::{Corruption, View};
 use rocksdb::WriteBatch;
@@ -16,7 +16,8 @@ use crate::store::local;
 use crate::store::state::{Generation, State};
 use crate::store::view::{SnapshotView, failed};
 
-/// Extents in one step. Commands wait while they are read again from the cache.
+/// Extents in one step. If the volume has changed meanwhile, commands wait while they are read
+/// again from the cache.
 pub(super) const PAGE: usize = 512;
 
 /// How often the node looks for volumes without an index, and tries again after an error.
@@ -68,13 +69,15 @@ pub(super) struct Step {
     volume: VolumeId,
     generation: Arc<Generation>,
     loaded: u64,
+    /// Of the volume before the extents were read.
+    position: Position,
     extents: Vec<(Bytes, Bytes)>,
 }
 
 impl Step {
     pub(super) fn read(state: &State, volume: VolumeId) -> Result<Option<Self>, Corruption> {
-        let (generation, loaded) = match state.lock_volume(volume) {
-            Some(known) => (state.generation(), known.loaded),
+        let (generation, loaded, position) = match state.lock_volume(volume) {
+            Some(known) => (state.generation(), known.loaded, known.digest.position),
             None => return Ok(None),
         };
         let extents = {
@@ -93,6 +96,7 @@ impl Step {
             volume,
             generation,
             loaded,
+            position,
             extents,
         }))
     }
@@ -107,10 +111,12 @@ impl Step {
         }
         let (now, family) = (state.view(), self.generation.local());
         let mut batch = WriteBatch::default();
+        let is_unchanged = known.digest.position == self.position;
         for (key, value) in &self.extents {
             // A command that has removed or moved the extent since then has updated the index.
             if let Some(entry) = entry_of(key, value)
-                && now.get(key)?.and_then(|it| entry_of(key, &it)).as_ref() == Some(&entry)
+                && (is_unchanged
+                    || now.get(key)?.and_then(|it| entry_of(key, &it)).as_ref() == Some(&entry))
             {
                 batch.put_cf(family, entry, b"");
             }
