@@ -128,9 +128,13 @@ impl VolumeSessions {
         barrier.passed().await;
     }
 
-    /// A session came back, with everything that it holds.
+    /// A session came back, with everything that it holds. This locks the soft state.
     pub fn returned(&self) {
-        self.returned.notify_waiters();
+        // Waking the requests of all earlier sessions for each one would take quadratic time.
+        let until = self.soft().caches_until(self.lease, Instant::now());
+        if until.is_none() {
+            self.returned.notify_waiters();
+        }
     }
 
     /// Waits until a change can't be hidden from anybody by a cache that an earlier leader filled: until every session of the
