@@ -22,6 +22,9 @@ use crate::raft::failures::why_stopped;
 use crate::raft::network::Peers;
 use crate::raft::types::LogId;
 
+/// How long a poll waits for the round of other callers, who may have given up.
+const POLL_PATIENCE: Duration = Duration::from_millis(25);
+
 type Waiter = oneshot::Sender<Result<(), ReadError>>;
 
 #[derive(Default)]
@@ -31,11 +34,23 @@ struct Rounds {
     waiting: Vec<Waiter>,
     /// One of them has asked for a round. Until then, they wait for somebody else's.
     is_requested: bool,
+    /// The number of the round that `waiting` will share.
+    next: u64,
 }
 
 impl Rounds {
-    /// Asks for a round, and returns whether the caller must start the task that runs them.
-    fn request(&mut self) -> bool {
+    /// Adds a caller, and returns the number of its round.
+    fn join(&mut self, waiter: Waiter) -> u64 {
+        self.waiting.push(waiter);
+        self.next
+    }
+
+    /// Asks for a round unless it has begun, and returns whether the caller must start the task
+    /// that runs them.
+    fn request(&mut self, round: u64) -> bool {
+        if round != self.next {
+            return false;
+        }
         self.is_requested = true;
         !std::mem::replace(&mut self.running, true)
     }
@@ -43,6 +58,7 @@ impl Rounds {
     /// The callers of the next round. `None`: the task must end.
     fn begin(&mut self) -> Option<Vec<Waiter>> {
         self.running = std::mem::take(&mut self.is_requested) && !self.waiting.is_empty();
+        self.next += u64::from(self.running);
         self.running.then(|| std::mem::take(&mut self.waiting))
     }
 }
@@ -130,6 +146,18 @@ impl ReadGate {
         self.linearizable_with(Duration::ZERO).await
     }
 
+    /// The same for what every client asks periodically. If others are waiting for a round, as the
+    /// pings of a fleet nearly always are, this shares it without making it begin earlier.
+    pub(crate) async fn linearizable_for_poll(&self) -> Result<(), ReadError> {
+        let is_alone = self.shared.rounds.lock().waiting.is_empty();
+        let patience = if is_alone {
+            Duration::ZERO
+        } else {
+            POLL_PATIENCE
+        };
+        self.linearizable_with(patience).await
+    }
+
     /// The same, but waits up to `patience` for another caller's round before it asks for one.
     pub(crate) async fn linearizable_with(&self, patience: Duration) -> Result<(), ReadError> {
         if Bug::StaleReads.is_planted() {
@@ -144,13 +172,13 @@ impl ReadGate {
         }
         let (waiter, mut answer) = oneshot::channel();
         let stopping = || ReadError::Fatal("the runtime is shutting down".to_owned());
-        self.shared.rounds.lock().waiting.push(waiter);
+        let round = self.shared.rounds.lock().join(waiter);
         if !patience.is_zero()
             && let Ok(outcome) = tokio::time::timeout(patience, &mut answer).await
         {
             return outcome.map_err(|_| stopping())?;
         }
-        let begin = self.shared.rounds.lock().request();
+        let begin = self.shared.rounds.lock().request(round);
         if begin {
             // A task of its own: the round must go on for the others when this caller gives up.
             let shared = self.shared.clone();
@@ -260,16 +288,30 @@ mod tests {
     fn patient_callers_share_the_next_round_that_somebody_asks_for() {
         let mut rounds = Rounds::default();
         rounds.waiting.push(oneshot::channel().0);
-        assert!(rounds.request());
+        assert!(rounds.request(0));
         assert_eq!(rounds.begin().unwrap().len(), 1);
         rounds.waiting.resize_with(3, || oneshot::channel().0);
         assert!(rounds.begin().is_none());
-        assert!(rounds.request());
+        assert!(rounds.request(1));
         assert_eq!(rounds.begin().unwrap().len(), 3);
         rounds.waiting.push(oneshot::channel().0);
-        assert!(!rounds.request(), "the task is still running");
+        assert!(!rounds.request(2), "the task is still running");
         assert_eq!(rounds.begin().unwrap().len(), 1);
         assert!(rounds.begin().is_none());
+    }
+
+    #[test]
+    fn a_caller_whose_patience_ends_during_its_round_causes_no_further_round() {
+        let mut rounds = Rounds::default();
+        let first = rounds.join(oneshot::channel().0);
+        let second = rounds.join(oneshot::channel().0);
+        assert!(rounds.request(first));
+        assert_eq!(rounds.begin().unwrap().len(), 2);
+        let later = rounds.join(oneshot::channel().0);
+        assert!(!rounds.request(second));
+        assert!(rounds.begin().is_none());
+        assert!(rounds.request(later));
+        assert_eq!(rounds.begin().unwrap().len(), 1);
     }
 
     #[test]

@@ -492,7 +492,7 @@ impl Admin for AdminService {
 
     async fn get_volume(&self, request: Request<v1::GetVolumeRequest>) -> Answer<v1::Volume> {
         let grant = Grant::of(&request)?;
-        self.ctx.catch_up().await?;
+        self.ctx.catch_up_for_poll().await?;
         let record = self.ctx.seen(&request.into_inner().name, &grant)?;
         let mut volume = grant.disclose(self.describe(record)?);
         volume.read_only = !grant.writes();

@@ -37,6 +37,14 @@ impl Context {
         self.gate.linearizable().await.map_err(status::read)
     }
 
+    /// The same for a request that every client sends periodically.
+    pub(crate) async fn catch_up_for_poll(&self) -> Result<(), Status> {
+        self.gate
+            .linearizable_for_poll()
+            .await
+            .map_err(status::read)
+    }
+
     /// The volume of a name; what the caller may not see is not there for him.
     pub(crate) fn seen(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
         let sees = |volume: &v1::Volume| grant.sees(VolumeId(volume.id));

@@ -23,7 +23,12 @@ impl AdminService {
         grant: &Grant,
     ) -> Answer<v1::DirtySegments> {
         self.ctx.check_lead()?;
-        self.ctx.catch_up().await?;
+        // A reader may be waiting for the response about one segment.
+        if ask.segment == 0 && ask.settled.is_empty() {
+            self.ctx.catch_up_for_poll().await?;
+        } else {
+            self.ctx.catch_up().await?;
+        }
         let record = self.ctx.seen(&ask.volume, grant)?;
         let (state, volume) = (&self.ctx.state, VolumeId(record.id));
         let mut segments = ask.settled;

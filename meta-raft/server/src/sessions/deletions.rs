@@ -42,7 +42,7 @@ pub(super) async fn serve(
         ctx.proposer.propose_local(Op::DeletionsDone(done)).await?;
         volume.soft().deletions.done(&ask.done);
     }
-    ctx.gate.linearizable().await?;
+    ctx.gate.linearizable_for_poll().await?;
     let settings = state.snapshot_view(|view| query::settings(view, id))?;
     let grace_seconds = settings.unwrap_or_default().deletion_grace_seconds;
     let max = (ask.segments_max as usize).min(SEGMENTS_MAX);
