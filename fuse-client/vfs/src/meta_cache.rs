@@ -263,7 +263,7 @@ impl MetaCache {
                 }
                 None if dir.complete => return Found::Absent(dir.floor),
                 None => {
-                    let prefetch = self.missed(dir);
+                    let prefetch = self.missed(&mut shard, parent);
                     return Found::Unknown { prefetch };
                 }
             }

@@ -5,7 +5,7 @@
 
 use heliofs_proto::v1;
 
-use super::{Dir, MetaCache, PREFETCH_ENTRIES};
+use super::{MetaCache, PREFETCH_ENTRIES, Shard};
 use crate::waste::Waste;
 
 /// Misses in one directory before its entries are fetched ahead.
@@ -13,6 +13,10 @@ const PREFETCH_MISSES: u32 = 2;
 
 /// The same in a busy directory. Many clients that each publish a file there must not list it.
 const PREFETCH_MISSES_IF_BUSY: u32 = 8;
+
+/// The same for the first page of a directory with more than a page of subdirectories, such as the
+/// top of a dataset. Every new client passes through it, and few of its paths are in that page.
+const PREFETCH_MISSES_IF_WIDE: u32 = PREFETCH_ENTRIES;
 
 /// Hits that one prefetched page must have earned before the next page is worth fetching.
 pub(super) const PREFETCH_HITS: u32 = 64;
@@ -34,11 +38,18 @@ pub(super) fn no_waste() -> Waste {
 
 impl MetaCache {
     /// Counts a miss. Returns the cookie after which to prefetch, if it is time to.
-    pub(super) fn missed(&self, dir: &mut Dir) -> Option<u64> {
+    pub(super) fn missed(&self, shard: &mut Shard, parent: u64) -> Option<u64> {
+        let node = shard.nodes.peek_mut(&parent)?;
+        let subdirectories = node
+            .attr
+            .map_or(0, |(attr, _)| attr.nlink.saturating_sub(2));
+        let dir = node.dir.as_deref_mut()?;
         let mut waste = self.waste.lock();
         waste.forgive(ENTRIES_PER_MISS);
         dir.misses = dir.misses.saturating_add(1);
-        let needed = if dir.is_busy {
+        let needed = if subdirectories > PREFETCH_ENTRIES && !dir.prefetch_begun {
+            PREFETCH_MISSES_IF_WIDE
+        } else if dir.is_busy {
             PREFETCH_MISSES_IF_BUSY
         } else {
             PREFETCH_MISSES

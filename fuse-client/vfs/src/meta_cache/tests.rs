@@ -349,3 +349,16 @@ fn a_few_misses_do_not_prefetch_a_directory_that_others_keep_changing() {
     let first = (1..20).find(|_| cache.lookup(1, b"x") == unknown(Some(0)));
     assert_eq!(first, Some(8));
 }
+
+#[test]
+fn paths_through_the_top_of_a_dataset_pay_for_its_first_page() {
+    let (cache, now) = cache();
+    let top = v1::Attr {
+        nlink: 4000,
+        ..attr(1, 0)
+    };
+    cache.put_attr(now, &top, at(1));
+    cache.put_name(now, 1, &name("a"), 5, at(1));
+    let first = (1..1000).find(|_| cache.lookup(1, b"x") == unknown(Some(0)));
+    assert_eq!(first, Some(PREFETCH_ENTRIES));
+}
