@@ -51,6 +51,10 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
+fn config() -> anyhow::Result<Config> {
+    Ok(Config::new(Token::new(&std::env::var("HELIOFS_TOKEN")?)?))
+}
+
 impl Client {
     fn volume(&self) -> anyhow::Result<&Volume> {
         self.volume.as_ref().context("the client is not connected")
@@ -61,8 +65,12 @@ impl Client {
         let writing = OpenOptions::new().write(true).create(true);
         match words[..] {
             ["connect", url] => {
-                let token = Token::new(&std::env::var("HELIOFS_TOKEN")?)?;
-                self.volume = Some(Volume::open(url, Config::new(token)).await?);
+                let opened = Volume::open(url, config()?);
+                self.volume = Some(opened.await?);
+            }
+            ["connect", url, "deferring"] => {
+                let opened = internal::open_deferring(url.to_owned(), config()?);
+                self.volume = Some(opened.await?);
             }
             ["disconnect"] => self.volume()?.clone().close().await?,
             ["mkdir", path] => self.volume()?.create_dir_all(path).await?,
@@ -71,7 +79,8 @@ impl Client {
             ["append", path, text] => {
                 let file = self.volume()?.open_with(path, writing).await?;
                 file.append(text.to_owned()).await?;
-                file.close().await?;
+                // This flushes unless the client is a deferring one.
+                return Ok(Value::from(internal::close_deferring(file).await?));
             }
             ["lock", path] => {
                 let file = self.volume()?.open_with(path, writing).await?;

@@ -1,5 +1,6 @@
 //! An open file, and the options that open it.
 
+pub(crate) mod deferring;
 pub(crate) mod lock;
 pub(crate) mod put;
 pub(crate) mod replacement;

@@ -26,5 +26,6 @@ pub use self::target::{
 };
 pub use crate::config::{CONNECTIONS, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES};
 pub use crate::error::While;
+pub use crate::file::deferring::{close_deferring, open_deferring};
 pub use crate::file::lock::flock;
 pub use crate::volume::open_volume;

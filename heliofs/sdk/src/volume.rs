@@ -441,7 +441,7 @@ pub fn open_volume(
 }
 
 /// The volume in every cluster that `url` names.
-async fn locate(url: &str, config: &Config) -> Result<RegionSet> {
+pub(crate) async fn locate(url: &str, config: &Config) -> Result<RegionSet> {
     let urls = parse_list(url).map_err(|error| Error::new(error).with_kind(ErrorKind::Usage))?;
     let tokens = internal::token_for_each(config.tokens.clone(), urls.len())?;
     let options = internal::cluster_options(config.tls_ca.clone())?;
