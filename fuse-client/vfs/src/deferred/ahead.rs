@@ -6,7 +6,7 @@
 //!
 //! Pure but for the clock that is handed in: sending, waiting and giving leases back are the outbox's matter.
 //!
-//! An inode in here has all its names in one leased directory (or is a leased directory). Its attributes are known here
+//! An inode in here has all its names in leased directories (or is a leased directory). Its attributes are known here
 //! ([`Node::attr`]) until something is proposed about it in the usual way; from then on they are asked for in the usual way.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -70,7 +70,7 @@ struct Directory {
 struct Node {
     /// `None`: asked for in the usual way.
     attr: Option<v1::Attr>,
-    /// The leased directory that names it; 0: the one that does is not leased.
+    /// The leased directory that has its first name; 0: the one that does is not leased.
     parent: u64,
     /// Up to here all is known that others have done to it; 0: it was made here.
     known_seq: u64,
@@ -529,7 +529,7 @@ impl State {
     }
 
     /// Whether a deferred link has given the file a second name.
-    fn has_two_names(&self, ino: u64) -> bool {
+    pub(crate) fn has_two_names(&self, ino: u64) -> bool {
         self.known(ino)
             .is_some_and(|attr| attr.kind() == FileKind::File && attr.nlink > 1)
     }

@@ -409,6 +409,10 @@ impl Names {
     /// Programs take locks with `link`, so only one host may succeed, even during a partition.
     async fn link_in_batch(&self, link: &v1::Link, caller: Caller) -> FsResult<Option<Entry>> {
         self.cx.writable()?;
+        let is_new = self.cx.coherence.ahead.lock().is_made_here(link.ino);
+        if is_new {
+            self.outbox.hold_if_busy(&[link.parent]).await;
+        }
         let is_accepted = self
             .cx
             .coherence

@@ -36,9 +36,15 @@ struct Search<'a> {
 impl Search<'_> {
     /// An inode's parent and link count, or `None` if it has been removed.
     async fn place(&self, ino: u64) -> FsResult<Option<(u64, u32)>> {
-        let delegated = self.names.cx.coherence.ahead.lock().parent_of(ino);
+        let (delegated, links) = {
+            let ahead = self.names.cx.coherence.ahead.lock();
+            (
+                ahead.parent_of(ino),
+                1 + u32::from(ahead.has_two_names(ino)),
+            )
+        };
         if let Some(parent) = delegated {
-            return Ok(Some((parent, 1)));
+            return Ok(Some((parent, links)));
         }
         match self.names.get_attr(ino).await {
             Ok(entry) => {

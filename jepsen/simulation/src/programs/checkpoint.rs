@@ -48,7 +48,9 @@ impl Checkpoint {
     pub(crate) async fn publish(self, mount: &Mount, place: u64) -> FsResult<()> {
         let (temporary, target) = (format!("{}.tmp", self.number), self.number.to_string());
         let (mut parent, mut name) = (place, temporary.as_str());
-        for _ in 0..self.depth() {
+        // Every other link comes from another directory, as in a Maildir.
+        let is_across = self.method == Method::Link && !self.number.is_multiple_of(2);
+        for _ in 0..self.depth() + usize::from(is_across) {
             (parent, name) = (mount.directory_in(parent, name).await?, "part");
         }
         let open = mount.open(parent, name, true).await?;
@@ -61,7 +63,7 @@ impl Checkpoint {
         tracing::info!(ino, "{self:?} is being published");
         if self.method == Method::Link {
             mount.hard_link(ino, place, &target).await?;
-            return mount.unlink(place, &temporary).await;
+            return mount.unlink(parent, name).await;
         }
         mount.rename(place, &temporary, &target).await
     }

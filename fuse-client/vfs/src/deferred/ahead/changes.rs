@@ -215,7 +215,7 @@ impl State {
         };
         let keeps_a_name = self.has_two_names(entry.ino);
         let is_covered =
-            self.covers(entry) || keeps_a_name && self.may_remove_link(entry.ino, name);
+            self.covers(entry) || keeps_a_name && self.may_remove_link(entry.ino, parent, name);
         if self.ledger.is_source(entry.ino) || !is_covered || !self.may_remove(name) {
             return Plan::Usual;
         }
@@ -241,8 +241,12 @@ impl State {
         if self.directories.remove(&entry.ino).is_some() {
             self.pins.unpin(entry.ino);
         }
-        if keeps_a_name && let Some(attr) = self.attr_mut(entry.ino) {
+        if keeps_a_name
+            && let Some(node) = self.nodes.get_mut(&entry.ino)
+            && let Some(attr) = &mut node.attr
+        {
             (attr.nlink, attr.ctime) = (1, time);
+            node.parent = attr.parent;
         } else {
             self.nodes.remove(&entry.ino);
         }
@@ -294,12 +298,15 @@ impl State {
         Plan::Answered(())
     }
 
-    /// Whether a link of this file into `parent` may be deferred. No directory's delegation covers a
-    /// file with two names. But if it was made here and both are in one delegated directory, other
-    /// clients cannot learn of it without a recall.
+    /// Whether a batch may carry a link of this file into `parent`. No directory's delegation covers
+    /// a file with two names. But if it was made here and both are in delegated directories, other
+    /// clients cannot learn of it without a recall, and the return of either one forgets the file.
     pub(crate) fn accepts_link(&self, ino: u64, parent: u64) -> bool {
         self.is_made_here(ino)
-            && self.parent_of(ino) == Some(parent)
+            && self.is_leased(parent)
+            && self
+                .parent_of(ino)
+                .is_some_and(|first| self.may_move(first, parent))
             && self
                 .known(ino)
                 .is_some_and(|attr| attr.kind() == FileKind::File && attr.nlink == 1)
@@ -331,7 +338,7 @@ impl State {
         let attr = self
             .attr_mut(ino)
             .expect("an accepted link's file is known");
-        (attr.nlink, attr.ctime) = (2, time);
+        (attr.nlink, attr.ctime, attr.parent) = (2, time, parent);
         Plan::Answered(Ok(*attr))
     }
 

@@ -268,10 +268,15 @@ impl State {
 
     /// The same goes for the name of a file that has another one. But a link that is directly followed
     /// by the removal of the first name is a rename, which the trash does not record.
-    pub(super) fn may_remove_link(&self, ino: u64, name: &[u8]) -> bool {
+    pub(super) fn may_remove_link(&self, ino: u64, parent: u64, name: &[u8]) -> bool {
+        // The inode records the directory of its link, which must keep a name to cover the file.
+        if self.parent_of(ino) != Some(parent) {
+            return false;
+        }
         self.limits.volume.trash == 0
             || self.last_link.as_ref().is_some_and(|(number, link)| {
-                *number == self.mark() && link.ino == ino && link.name != name
+                let is_first_name = link.parent != parent || link.name != name;
+                *number == self.mark() && link.ino == ino && is_first_name
             })
     }
 

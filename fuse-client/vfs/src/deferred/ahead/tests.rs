@@ -407,3 +407,44 @@ fn a_rejected_commit_cancels_its_link_and_the_removal_of_the_first_name() {
     let closed = tokio::sync::oneshot::error::TryRecvError::Closed;
     assert_eq!(outcome.try_recv(), Err(closed));
 }
+
+/// Creates `mail` in directory 10, and links it into a subdirectory under the same name.
+fn linked_across(state: &mut State) -> v1::Link {
+    let link = v1::Link {
+        ino: create(state, 10, "mail", FileKind::File).ino,
+        parent: create(state, 10, "new", FileKind::Directory).ino,
+        name: name("mail"),
+    };
+    assert!(!state.accepts_link(link.ino, 11), "11 is not delegated");
+    let linked = answered(state.link(&link, BY)).unwrap();
+    assert_eq!((linked.nlink, linked.parent), (2, link.parent));
+    let sent = state.take(64);
+    state.took_effect(&sent, at(2));
+    link
+}
+
+#[test]
+fn a_link_and_the_removal_of_the_first_name_move_a_file_between_delegations() {
+    let mut state = leased();
+    let link = linked_across(&mut state);
+    assert!(state.unseen(link.ino).is_none());
+    let second = state.unlink((link.parent, &link.name), false, BY);
+    assert!(matches!(second, Plan::Usual));
+    answered(state.unlink((10, &link.name), false, BY)).unwrap();
+    assert_eq!(state.parent_of(link.ino), Some(link.parent));
+    assert_eq!(attr(&state, link.ino).nlink, 1);
+    assert!(state.unseen(link.ino).is_some());
+}
+
+#[test]
+fn the_return_of_either_directory_forgets_a_file_with_two_names() {
+    for returned in 0..2 {
+        let mut state = leased();
+        let link = linked_across(&mut state);
+        let directories = [10, link.parent];
+        state.dropped(directories[returned]);
+        assert!(matches!(state.attr(link.ino), Plan::Usual));
+        let removal = state.unlink((directories[1 - returned], &link.name), false, BY);
+        assert!(matches!(removal, Plan::Usual));
+    }
+}
