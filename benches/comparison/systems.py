@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -24,6 +25,7 @@ T = TypeVar("T")
 BUCKET_PORT = 24000
 NODE_PORTS = {node: 24010 + node for node in range(1, NODES_MAX + 1)}
 METRICS_PORTS = {node: 24020 + node for node in NODE_PORTS}
+CONTROL_PORTS = {node: 24030 + node for node in NODE_PORTS}
 META_PORT = 24004
 
 FAR_ROUND_TRIP_MS = 20
@@ -72,6 +74,10 @@ class System:
         self.mounts[point] = self.serve(point, options)
         self.servers.retry(lambda: run("mountpoint", "-q", point))
         return point
+
+    def mount_control(self, *options: str) -> Path:
+        """Starts and mounts a second cluster, which shares only the machine with the first."""
+        raise NotImplementedError
 
     def unmount(self, point: Path) -> None:
         run("umount", point)
@@ -186,27 +192,38 @@ class Heliofs(Distributed):
             self.set_distance(FAR_ROUND_TRIP_MS)
             # A mount that reconnects may use this address, which must not bring it nearer.
             farthest = f"127.0.0.1:{FAR_PORTS[REGION_ROUND_TRIP_MS]}"
-            self.start_node(1, META_PORT, "--init", "--advertise", farthest)
+            self.start_node("node", 1, META_PORT, "--init", "--advertise", farthest)
         else:
-            nodes = range(1, self.conditions.nodes + 1)
-            self.url = "helio://" + ",".join(f"127.0.0.1:{NODE_PORTS[node]}" for node in nodes)
-            for node in nodes:
-                self.start_node(node, NODE_PORTS[node], *(["--init"] if node == 1 else []))
-            for node in nodes[1:]:
-                self.add_node(node)
+            self.url = self.start_cluster("node", NODE_PORTS)
         self.servers.retry(lambda: run(self.program, "format", self.url, "vol", *flags))
 
-    def start_node(self, node: int, port: int, *flags: str) -> None:
-        name = f"node-{node}"
+    def mount_control(self, *options: str) -> Path:
+        measured, self.url = self.url, self.start_cluster("control", CONTROL_PORTS)
+        flags = ["--storage", "file", "--bucket", str(Path("control-bucket").absolute())]
+        if self.always_encrypts or self.conditions.encrypt:
+            flags += self.prepare_encryption()
+        self.servers.retry(lambda: run(self.program, "format", self.url, "vol", *flags))
+        point = self.mount(*options)
+        self.url = measured
+        return point
+
+    def start_cluster(self, prefix: str, ports: dict[int, int]) -> str:
+        nodes = range(1, self.conditions.nodes + 1)
+        url = "helio://" + ",".join(f"127.0.0.1:{ports[node]}" for node in nodes)
+        for node in nodes:
+            self.start_node(prefix, node, ports[node], *(["--init"] if node == 1 else []))
+        for node in nodes[1:]:
+            address = f"127.0.0.1:{ports[node]}"
+            self.servers.retry(partial(run, self.program, "raft", "add", url, node, address))
+        return url
+
+    def start_node(self, prefix: str, node: int, port: int, *flags: str) -> None:
+        name = f"{prefix}-{node}"
         place = ("--data-dir", Path(name).absolute(), "--listen", f"127.0.0.1:{port}")
         flags = (*flags, *self.conditions.node_flags)
-        if self.group == "flood":
+        if self.group == "flood" and port == NODE_PORTS[node]:
             flags = (*flags, "--metrics", f"127.0.0.1:{METRICS_PORTS[node]}")
         self.servers.start(name, self.program, "meta", "--id", node, *place, *flags)
-
-    def add_node(self, node: int) -> None:
-        address = f"127.0.0.1:{NODE_PORTS[node]}"
-        self.servers.retry(lambda: run(self.program, "raft", "add", self.url, node, address))
 
     def mount_arguments(self) -> list[str]:
         return [*self.conditions.mount_flags, self.url, "vol"]

@@ -21,21 +21,28 @@ SIZES_KIB = (2, 16, 128)
 START_SECONDS = 5
 SECONDS = 10
 # Without a pause, most samples would come from the moments in which operations are fast.
-PROBE_PAUSE_SECONDS = 0.01
+PROBE_PAUSE_SECONDS = 0.005
 LONG_FLOOD_SAMPLES = 4
 
 
 def run(system: System) -> None:
     writer, other = system.mount(), system.mount(*system.waiting_options)
-    (other / "probe").mkdir()
-    names = (other / f"probe/{number}" for number in itertools.count())
+    # The control shows how much of a delay comes from the shared cores and disk alone.
+    control = system.mount_control(*system.waiting_options)
+    probed = {"": other / "probe", " (control)": control / "probe"}
+    for parent in probed.values():
+        parent.mkdir()
+    names = map(str, itertools.count())
 
     def probe(label: str, seconds: int) -> None:
-        latencies, end = [], time.monotonic() + seconds
+        latencies: dict[str, list[float]] = {suffix: [] for suffix in probed}
+        end = time.monotonic() + seconds
         while time.monotonic() < end:
-            latencies.append(timed(next(names).mkdir))
-            time.sleep(PROBE_PAUSE_SECONDS)
-        record_latency(system, label, latencies, seconds)
+            for suffix, parent in probed.items():
+                latencies[suffix].append(timed((parent / next(names)).mkdir))
+                time.sleep(PROBE_PAUSE_SECONDS)
+        for suffix, samples in latencies.items():
+            record_latency(system, label + suffix, samples, seconds)
 
     system.pause()
     probe("committed mkdir, alone", SECONDS)
