@@ -466,6 +466,8 @@ pub struct Sightings {
     pub unsettled: bool,
     retry: Duration,
     met: HashMap<u64, Sighting>,
+    /// Those that were not old enough at the last look.
+    settling: Vec<u64>,
 }
 
 #[derive(Debug)]
@@ -482,6 +484,7 @@ impl Sightings {
             unsettled: false,
             retry: pause * 10,
             met: HashMap::new(),
+            settling: Vec::new(),
         }
     }
 
@@ -494,11 +497,18 @@ impl Sightings {
         tried.map(|(id, _)| *id).take(TRIED_MAX).collect()
     }
 
+    /// The segments that await a second look and are not among those `offered`. In a large volume
+    /// the leader's search has moved on, and they may be forgotten before it returns to them.
+    pub(crate) fn left_behind(&self, offered: &[u64]) -> Vec<u64> {
+        let settling = self.settling.iter().copied();
+        settling.filter(|id| !offered.contains(id)).collect()
+    }
+
     /// Which of the sparse segments, met now, are to be compacted.
     pub fn choose(&mut self, now: Instant, sparse: impl Iterator<Item = u64>) -> Vec<u64> {
         let age = |sighting: &Sighting| now.saturating_duration_since(sighting.since);
         self.met.retain(|_, sighting| age(sighting) < FORGET_AFTER);
-        self.unsettled = false;
+        self.settling.clear();
         let mut chosen = Vec::new();
         for id in sparse {
             let first = Sighting {
@@ -510,18 +520,21 @@ impl Sightings {
                 true => self.retry,
                 false => self.settle,
             };
-            self.unsettled |= !sighting.tried && age(sighting) < wait;
             if age(sighting) >= wait {
                 chosen.push(id);
                 (sighting.since, sighting.tried) = (now, true);
+            } else if !sighting.tried {
+                self.settling.push(id);
             }
         }
+        self.unsettled = !self.settling.is_empty();
         chosen
     }
 
     /// What was chosen last was not compacted.
     pub fn clear(&mut self) {
         self.met.clear();
+        self.settling.clear();
     }
 }
 
@@ -583,6 +596,20 @@ mod tests {
         sightings.clear();
         assert_eq!(sightings.choose(at(602), [1].into_iter()), [0; 0]);
         assert_eq!(sightings.choose(at(603), [1].into_iter()), [1]);
+    }
+
+    #[test]
+    fn a_segment_gets_its_second_look_although_the_search_has_moved_on() {
+        let now = Instant::now();
+        let mut sightings = Sightings::new(Duration::from_secs(60));
+        assert_eq!(sightings.choose(now, [1, 2, 3].into_iter()), [0; 0]);
+        assert_eq!(sightings.left_behind(&[3, 9]), [1, 2]);
+        // Segment 2 is no longer sparse.
+        assert_eq!(
+            sightings.choose(now + SETTLE, [3, 9, 1].into_iter()),
+            [3, 1]
+        );
+        assert_eq!(sightings.left_behind(&[]), [9]);
     }
 
     #[test]

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use blockstore::Kind;
+use futures::future::try_join_all;
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::{self, maintain::Ask, maintained::Answer};
+use meta_client::Session;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
@@ -30,6 +32,41 @@ const LEFT_MAX: usize = 4096;
 
 /// Sparse segments asked for at once.
 const SPARSE: u32 = 256;
+
+/// Segments that are looked up together, which leaves most of the session's requests to programs.
+const LOOKUPS: usize = 16;
+
+/// Those of `ids` that exist, and of which at most `live_percent_max` is live.
+async fn still_sparse(
+    session: &Session,
+    ids: &[u64],
+    live_percent_max: u32,
+) -> Result<Vec<u64>, CompactError> {
+    let mut sparse = Vec::new();
+    for ids in ids.chunks(LOOKUPS) {
+        let mut lookups = Vec::new();
+        for id in ids {
+            lookups.push(session.maintain(Ask::ListSegments(v1::ListSegments {
+                after: id.saturating_sub(1),
+                segments_max: 1,
+            })));
+        }
+        let answers = try_join_all(lookups).await?;
+        for (id, answer) in ids.iter().zip(answers) {
+            let Answer::Segments(page) = answer else {
+                return Err(CompactError::Answer);
+            };
+            if let Some(segment) = page.segments.first()
+                && segment.id == *id
+                && u128::from(segment.live_bytes) * 100
+                    <= u128::from(segment.data_bytes) * u128::from(live_percent_max)
+            {
+                sparse.push(*id);
+            }
+        }
+    }
+    Ok(sparse)
+}
 
 impl Upkeep {
     /// Deletes segments that this mount has stored, or may have, and that no commit will name.
@@ -170,8 +207,12 @@ impl Upkeep {
         let Answer::Sparse(sparse) = session.maintain(ask).await? else {
             return Err(CompactError::Answer);
         };
-        let ids = sparse.segments.iter().map(|segment| segment.id);
-        let chosen = sightings.choose(Instant::now(), ids);
+        let mut ids: Vec<u64> = sparse.segments.iter().map(|segment| segment.id).collect();
+        if sparse.leased {
+            let earlier = sightings.left_behind(&ids);
+            ids.extend(still_sparse(&session, &earlier, options.live_percent_max).await?);
+        }
+        let chosen = sightings.choose(Instant::now(), ids.into_iter());
         let urgent = u128::from(sparse.dead_bytes) * 100
             > u128::from(sparse.live_bytes) * u128::from(options.urgent_dead_percent);
         let store = self.data.store();
