@@ -81,6 +81,8 @@ struct Dir {
     /// Of the listings that can make it complete: those that began since knowledge was last lost, also by eviction.
     listing: Option<u64>,
     misses: u32,
+    /// The value of [`MetaCache::misses`] at the last of them.
+    missed_at: u64,
     hits: u32,
     /// The cookie to prefetch after; `None`: everything was prefetched, or one is under way.
     prefetch_after: Option<u64>,
@@ -124,6 +126,8 @@ pub struct MetaCache {
     memory: Arc<Memory>,
     /// Of prefetched names. Locked after a shard.
     waste: Arc<Mutex<Waste>>,
+    /// Counts the lookups of unknown names in all directories.
+    misses: Arc<AtomicU64>,
 }
 
 // Released code relies on this, and the private fields no longer imply it.
@@ -152,6 +156,7 @@ impl MetaCache {
             generation: Arc::default(),
             memory: Arc::new(Memory::for_names(dentries_max)),
             waste: Arc::new(Mutex::new(prefetch::no_waste())),
+            misses: Arc::default(),
         }
     }
 
@@ -246,6 +251,7 @@ impl MetaCache {
             }
         } else {
             let Some(dir) = shard.dir(parent) else {
+                self.misses.fetch_add(1, Ordering::Relaxed);
                 return Found::Unknown { prefetch: None };
             };
             let known = dir.entries.get_mut(name).map(|dentry| {

@@ -54,6 +54,7 @@ impl Pins {
             generation: cache.generation.clone(),
             memory: cache.memory.clone(),
             waste: cache.waste.clone(),
+            misses: cache.misses.clone(),
         };
         Self { cache, names: 0 }
     }

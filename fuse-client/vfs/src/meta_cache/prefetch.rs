@@ -3,6 +3,8 @@
 //! All directories share one measure of success. A shuffled pass over a large dataset misses twice
 //! in every directory, and uses almost nothing of a page before it is evicted.
 
+use std::sync::atomic::Ordering;
+
 use heliofs_proto::v1;
 
 use super::{MetaCache, PREFETCH_ENTRIES, Shard};
@@ -14,8 +16,12 @@ const PREFETCH_MISSES: u32 = 2;
 /// The same in a busy directory. Many clients that each publish a file there must not list it.
 const PREFETCH_MISSES_IF_BUSY: u32 = 8;
 
-/// The same for the first page of a directory with more than a page of subdirectories, such as the
-/// top of a dataset. Every new client passes through it, and few of its paths are in that page.
+/// A directory also needs that many if this many misses elsewhere lie between two of its own.
+/// Otherwise each new client would spend its burst on directories that it returns to by chance.
+const SCATTERED_AFTER: u64 = 32;
+
+/// The misses before the first page of a directory with more than a page of subdirectories, such
+/// as the top of a dataset. Every client passes through it, and few of its paths are in that page.
 const PREFETCH_MISSES_IF_WIDE: u32 = PREFETCH_ENTRIES;
 
 /// Hits that one prefetched page must have earned before the next page is worth fetching.
@@ -44,12 +50,14 @@ impl MetaCache {
             .attr
             .map_or(0, |(attr, _)| attr.nlink.saturating_sub(2));
         let dir = node.dir.as_deref_mut()?;
+        let now = self.misses.fetch_add(1, Ordering::Relaxed);
+        let is_scattered = now > std::mem::replace(&mut dir.missed_at, now) + SCATTERED_AFTER;
         let mut waste = self.waste.lock();
         waste.forgive(ENTRIES_PER_MISS);
         dir.misses = dir.misses.saturating_add(1);
         let needed = if subdirectories > PREFETCH_ENTRIES && !dir.prefetch_begun {
             PREFETCH_MISSES_IF_WIDE
-        } else if dir.is_busy {
+        } else if dir.is_busy || is_scattered {
             PREFETCH_MISSES_IF_BUSY
         } else {
             PREFETCH_MISSES

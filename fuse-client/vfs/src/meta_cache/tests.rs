@@ -362,3 +362,9 @@ fn paths_through_the_top_of_a_dataset_pay_for_its_first_page() {
     let first = (1..1000).find(|_| cache.lookup(1, b"x") == unknown(Some(0)));
     assert_eq!(first, Some(PREFETCH_ENTRIES));
 }
+
+#[test]
+fn a_few_scattered_misses_in_each_directory_prefetch_nothing() {
+    let scattered = (0..5u64).flat_map(|file| (0..100u64).map(move |dir| dir * 500 + file));
+    assert_eq!(look_up(&cache().0, scattered), (500, 0));
+}
