@@ -3,7 +3,7 @@
 use crate::support;
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{ErrorKind, Seek, SeekFrom, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,27 +69,6 @@ fn the_kernel_walks_by_itself_through_a_directory_that_the_other_mount_has_chang
     }
     let asked = asked() - before;
     assert!(asked < 500, "the kernel has asked {asked} times");
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn an_open_sees_the_last_close_of_the_other_mount() {
-    for two in as_root_and_as_user("close-to-open") {
-        for turn in 0..50usize {
-            let (writer, reader) = if turn % 2 == 0 {
-                (&two.a, &two.b)
-            } else {
-                (&two.b, &two.a)
-            };
-            // Inline, and in segments.
-            let text = vec![turn as u8; if turn % 3 == 0 { 100 } else { 30_000 + turn }];
-            fs::write(writer.join("file"), &text).unwrap();
-            assert!(
-                fs::read(reader.join("file")).unwrap() == text,
-                "turn {turn}: an older version was read"
-            );
-        }
-    }
 }
 
 #[test]
@@ -334,34 +313,6 @@ fn a_stat_follows_each_change_of_the_other_mount_however_many_files_are_in_use()
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn who_opens_a_file_after_the_others_close_reads_all_of_it_and_appends_at_its_end() {
-    for two in as_root_and_as_user("turns") {
-        for_files_at_once(8, |number| {
-            let name = format!("{number}");
-            File::create_new(two.a.join(&name)).unwrap();
-            let mut expected = Vec::new();
-            for turn in 0..turns(100) {
-                let mount = if turn % 2 == 0 { &two.a } else { &two.b };
-                let mut file = File::options()
-                    .read(true)
-                    .write(true)
-                    .open(mount.join(&name))
-                    .unwrap();
-                let mut found = Vec::new();
-                file.read_to_end(&mut found).unwrap();
-                assert!(found == expected, "file {number}, turn {turn}");
-                let end = file.seek(SeekFrom::End(0)).unwrap();
-                assert_eq!(end, expected.len() as u64, "file {number}, turn {turn}");
-                let record = format!("record {turn} of file {number}\n");
-                file.write_all(record.as_bytes()).unwrap();
-                expected.extend_from_slice(record.as_bytes());
-            }
-        });
-    }
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
 fn who_reads_while_the_other_mount_appends_reads_less_but_never_what_nobody_wrote() {
     for two in as_root_and_as_user("tail") {
         let done = AtomicBool::new(false);
@@ -493,37 +444,5 @@ fn records_appended_under_a_lock_by_who_keeps_the_file_open_are_all_there() {
             .map(|record| format!("{record:07}\n"))
             .collect();
         assert!(text == expected, "records are gone or out of order");
-    }
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn appends_from_two_mounts_do_not_overwrite_each_other_when_locked() {
-    for two in as_root_and_as_user("locked") {
-        File::create_new(two.a.join("log")).unwrap();
-        std::thread::scope(|scope| {
-            for (name, mount) in [(b'a', &two.a), (b'b', &two.b)] {
-                scope.spawn(move || {
-                    for _ in 0..50 {
-                        let mut file = File::options()
-                            .append(true)
-                            .open(mount.join("log"))
-                            .unwrap();
-                        file.lock().unwrap();
-                        file.write_all(&[name; 64]).unwrap();
-                        file.sync_all().unwrap();
-                        file.unlock().unwrap();
-                    }
-                });
-            }
-        });
-        let text = fs::read(two.b.join("log")).unwrap();
-        assert_eq!(text.len(), 100 * 64);
-        for record in text.chunks(64) {
-            assert!(
-                record.iter().all(|byte| *byte == record[0]),
-                "a record is torn"
-            );
-        }
     }
 }

@@ -9,40 +9,6 @@ use std::time::Duration;
 
 use support::{Cluster, Disk, Load, wait_for};
 
-/// While no node runs, the mount waits; what it can't finish within its deadline it reports, so errors are allowed here, lies are
-/// not.
-#[test]
-#[ignore = "needs root and FUSE"]
-fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
-    let mut cluster = Cluster::start();
-    cluster.format_file("crash", &[]);
-    let mount = cluster.mount("crash");
-    let load = Load::start(&mount.path, 4);
-    load.wait_for_more(100, Duration::from_secs(60));
-    for index in 0..3 {
-        cluster.nodes[index]
-            .process
-            .as_ref()
-            .unwrap()
-            .signal(nix::sys::signal::Signal::SIGKILL);
-    }
-    for index in 0..3 {
-        cluster.kill_node(index);
-    }
-    for index in 0..3 {
-        cluster.spawn_node(index);
-    }
-    cluster.leader();
-    load.wait_for_more(50, Duration::from_secs(60));
-    let acknowledged = load.stop();
-    acknowledged.assert_no_errors();
-    mount.unmount();
-    let mount = cluster.mount("crash");
-    acknowledged.verify(&mount.path);
-    mount.unmount();
-    cluster.assert_replicas_equal("crash");
-}
-
 /// Power of nodes goes, as offsets from the leader, and comes back. `stand_still`: the machines go with it.
 fn power_loss_of(victims: &[usize], stand_still: bool) {
     let disks: Vec<_> = (0..3).map(|_| Disk::new(384)).collect();

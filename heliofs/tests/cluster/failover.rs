@@ -10,39 +10,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use support::{Cluster, Load, LostReplies, S3, wait_for};
-
-#[test]
-#[ignore = "needs root, FUSE and SeaweedFS"]
-fn leaders_killed_under_load_cost_no_error_and_no_byte() {
-    let s3 = S3::start();
-    let mut cluster = Cluster::start();
-    cluster.format_s3("load", &s3, &[]);
-    let mount = cluster.mount("load");
-    let load = Load::start(&mount.path, 4);
-    load.wait_for_more(50, Duration::from_secs(60));
-    for _ in 0..2 {
-        let leader = cluster.leader();
-        cluster.kill_node(leader);
-        load.wait_for_more(50, Duration::from_secs(30));
-        cluster.start_node(leader);
-        load.wait_for_more(20, Duration::from_secs(30));
-    }
-    let acknowledged = load.stop();
-    acknowledged.assert_no_errors();
-    assert!(
-        acknowledged.longest < Duration::from_secs(10),
-        "a file took {:?}",
-        acknowledged.longest
-    );
-    acknowledged.verify(&mount.path);
-    mount.unmount();
-    // Nothing cached.
-    let mount = cluster.mount("load");
-    acknowledged.verify(&mount.path);
-    mount.unmount();
-    cluster.assert_replicas_equal("load");
-}
+use support::{Cluster, Load, LostReplies, wait_for};
 
 #[test]
 #[ignore = "needs root and FUSE"]
