@@ -75,10 +75,8 @@ pub fn wait_for<T>(what: &str, within: Duration, mut look: impl FnMut() -> Optio
         if let Some(found) = look() {
             return found;
         }
-        assert!(
-            Instant::now() < deadline,
-            "{what} did not happen within {within:?}"
-        );
+        // Only a look that began late counts: this thread may have been stalled since it looked.
+        assert!(began < deadline, "{what} did not happen within {within:?}");
         // A look that starts a process would otherwise take the CPU from what it waits for.
         let pause = 8 * began.elapsed();
         std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(250)));

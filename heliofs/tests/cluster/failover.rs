@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use support::{Cluster, Load, LostReplies, wait_for};
 
 #[test]
@@ -102,7 +103,7 @@ fn an_open_unlinked_file_survives_a_leader_kill_and_is_reaped_after_its_close() 
     }
     file.write_all(b"more").unwrap();
     file.sync_all().unwrap();
-    fs::write("/proc/sys/vm/drop_caches", "3").unwrap();
+    posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
     let mut found = Vec::new();
     file.seek(SeekFrom::Start(0)).unwrap();
     file.read_to_end(&mut found).unwrap();

@@ -253,7 +253,6 @@ fn every_kind_of_write_is_refused_by_the_kernel_and_by_the_server() {
     wait_for_status(&mirror, "far-away", "another mirror", |status| {
         status["applied"] == token.as_str() && status["doing"] == "following"
     });
-    fs::write("/proc/sys/vm/drop_caches", "3").unwrap();
     let fresh = source.mount("quiet");
     assert_eq!(fs::read(fresh.join("dir/inner")).unwrap(), [b'x'; 50_000]);
     fresh.unmount();

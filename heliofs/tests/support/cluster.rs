@@ -186,7 +186,10 @@ impl Cluster {
     /// Starts empty nodes and makes a cluster of them.
     fn form(&mut self) {
         for index in 0..self.nodes.len() {
-            self.start_node(index);
+            self.spawn_node(index);
+        }
+        for index in 0..self.nodes.len() {
+            self.wait_for_node(index);
         }
         let first = self.nodes[0].url();
         self.run(&["raft", "init", &first]).success();
@@ -209,12 +212,16 @@ impl Cluster {
     /// Starts node `index` (from 0) and waits until it answers.
     pub fn start_node(&mut self, index: usize) {
         self.spawn_node(index);
+        self.wait_for_node(index);
+    }
+
+    fn wait_for_node(&mut self, index: usize) {
         let url = self.nodes[index].url();
         let id = self.nodes[index].id;
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
+        let what = format!("a response of node {id}");
+        wait_for(&what, Duration::from_secs(60), || {
             if self.run(&["raft", "status", &url]).code == 0 {
-                return;
+                return Some(());
             }
             let process = self.nodes[index].process.as_mut().unwrap();
             if let Some(status) = process.ended() {
@@ -223,8 +230,8 @@ impl Cluster {
                     process.log_tail()
                 );
             }
-            assert!(Instant::now() < deadline, "node {id} does not answer");
-        }
+            None
+        });
     }
 
     /// Starts node `index` without waiting for anything.
