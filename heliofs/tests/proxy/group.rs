@@ -23,6 +23,9 @@ use support::{
 /// Mounts that read at once.
 const MOUNTS: usize = 10;
 
+/// What a read that bypasses the proxy can fetch: 4 MiB with page headers, twice if it is hedged.
+const BYPASS_BYTES_MAX: u64 = 9 << 20;
+
 #[test]
 #[ignore = "needs root and FUSE"]
 fn what_ten_mounts_read_at_once_is_fetched_once_and_kept_over_a_restart() {
@@ -32,24 +35,34 @@ fn what_ten_mounts_read_at_once_is_fetched_once_and_kept_over_a_restart() {
     let cache = folder.path().join("cache");
     let proxy = edge.proxy(&cache);
     let group = [proxy.address.clone()];
-    let mounts: Vec<Mount> = (0..MOUNTS).map(|_| edge.mount(&group, &[])).collect();
+    let ports = free_ports(MOUNTS).into_iter();
+    let metrics: Vec<String> = ports.map(|port| format!("127.0.0.1:{port}")).collect();
+    let mounts: Vec<Mount> = metrics
+        .iter()
+        .map(|it| edge.mount(&group, &["--metrics", it.as_str()]))
+        .collect();
     let before = edge.link.passed();
     std::thread::scope(|scope| {
         for mount in &mounts {
             scope.spawn(|| assert!(fs::read(mount.join("file")).unwrap() == data));
         }
     });
-    drop(mounts);
     let all = data.len() as u64;
     let crossed = edge.link.passed() - before;
+    let sum = |name: &str| metrics.iter().map(|it| metric(it, name)).sum::<u64>();
+    // Mounts that find the proxy slow ask the bucket themselves, over the same link.
+    let bypasses = sum("heliofs_group_hedged_total") + sum("heliofs_group_passed_by_total");
     assert!(
-        crossed < all + all / 10,
-        "{crossed} of {all} crossed the link"
+        crossed < all + all / 10 + bypasses * BYPASS_BYTES_MAX,
+        "{crossed} of {all} crossed the link, with {bypasses} bypasses"
     );
+    let served = sum("heliofs_group_get_bytes_total");
+    assert!(served > 2 * all, "the proxy served only {served} bytes");
+    drop(mounts);
     wait_for("all on the proxy's disk", Duration::from_secs(60), || {
         (proxy.metric("heliofs_proxy_disk_bytes") >= all).then_some(())
     });
-    // Mounts that find the proxy slow ask the bucket themselves. It asks once, whatever they do.
+    // The proxy asks once, whatever the mounts do.
     let fetched = proxy.metric("heliofs_blockstore_get_bytes_total");
     assert!(fetched < all + all / 50, "{fetched} of {all}");
 
