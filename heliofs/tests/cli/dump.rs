@@ -157,7 +157,17 @@ fn objects_that_a_dump_refers_to_stay_while_they_are_held() {
     fs::remove_file(mount.join("removed")).unwrap();
     store(&mount.join("later"), 2);
     fs::remove_file(mount.join("later")).unwrap();
-    std::thread::sleep(Duration::from_secs(8));
+    // Two rounds of deletions pass in a volume without a hold.
+    cluster.format_file("unheld", &["--deletion-grace", "0s"]);
+    let unheld = cluster.mount("unheld");
+    for seed in [4, 5] {
+        store(&unheld.join("file"), seed);
+        assert_eq!(objects(), 3);
+        fs::remove_file(unheld.join("file")).unwrap();
+        wait_for("a deletion without a hold", Duration::from_secs(60), || {
+            (objects() < 3).then_some(())
+        });
+    }
     assert_eq!(objects(), 2, "what is freed after a dump stays");
     // The next one holds what it needs itself.
     store(&mount.join("last"), 3);

@@ -5,7 +5,7 @@ use crate::support;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use support::cluster::{HELIOFS, run};
@@ -118,11 +118,12 @@ fn a_mount_that_hangs_is_unmounted_by_force_in_one_call() {
     let mut mount = cluster.mount("hangs");
     fs::write(mount.join("file"), "text").unwrap();
     mount.process.freeze();
-    let begin = Instant::now();
     let point = mount.path.to_str().unwrap().to_owned();
-    let ran = cluster.run(&["umount", "--force", &point]).success();
+    // The test would be ended long before this timeout.
+    let force = ["umount", "--force", "--timeout", "1h", &point];
+    let ran = cluster.run(&force).success();
     assert!(ran.err.contains("killed"), "{}", ran.err);
-    assert!(!is_mounted(&mount.path) && begin.elapsed() < Duration::from_secs(50));
+    assert!(!is_mounted(&mount.path));
     assert!(!mount.process.wait(Duration::from_secs(5)).success());
     mount.process.signal(Signal::SIGCONT);
 }

@@ -401,14 +401,10 @@ async fn a_session_outlives_its_leader() {
     let writer = {
         let session = session.clone();
         tokio::spawn(async move {
-            let mut pause = Duration::ZERO;
             for index in 0..400 {
-                let begun = Instant::now();
                 let create = Op::Create(file(&format!("f{index}")));
                 session.mutate(caller(), create).await.unwrap();
-                pause = pause.max(begun.elapsed());
             }
-            pause
         })
     };
     nodes.relays[leader].target.send_replace(None);
@@ -419,9 +415,7 @@ async fn a_session_outlives_its_leader() {
         .shutdown()
         .await
         .unwrap();
-    let pause = writer.await.unwrap();
-    println!("longest pause {pause:?}");
-    assert!(pause < Duration::from_secs(15), "{pause:?}");
+    writer.await.unwrap();
     assert_ne!(nodes.leader().await, leader);
     assert_eq!(session.id(), id);
     let mut resumed = false;

@@ -356,13 +356,7 @@ fn what_one_mount_changes_is_pushed_to_the_other() {
         fs::create_dir(a.join("dir")).unwrap();
         // Each step is looked at before, so that the other mount has something cached to be wrong about.
         let sees = |what: &str, look: &dyn Fn() -> bool| {
-            let began = Instant::now();
             wait_for(what, PUSHED, || look().then_some(()));
-            assert!(
-                began.elapsed() <= PUSHED,
-                "{what} took {:?}",
-                began.elapsed()
-            );
         };
         sees("the directory", &|| b.join("dir").is_dir());
         assert!(!b.join("dir/new").exists());

@@ -16,19 +16,19 @@ use support::{Cluster, Load, LostReplies, wait_for};
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_leader_whose_process_died_is_replaced_long_before_the_timers_would() {
-    // Timers that alone would take at least 35 s.
-    let flags = ["--election-min", "15s", "--election-max", "20s"];
+    // With these timers alone, the test would be ended before an election.
+    let flags = ["--election-min", "5m", "--election-max", "6m"];
     let mut cluster = Cluster::with_dirs(3, |_, _| None, &flags);
     cluster.format_file("departed", &[]);
     let mount = cluster.mount("departed");
     for round in 0..3 {
         fs::write(mount.join("before"), "x").unwrap();
         let leader = cluster.leader();
-        let killed = Instant::now();
         cluster.kill_node(leader);
-        fs::write(mount.join(format!("after-{round}")), "x").unwrap();
-        let waited = killed.elapsed();
-        assert!(waited < Duration::from_secs(10), "a write took {waited:?}");
+        let mut after = File::create(mount.join(format!("after-{round}"))).unwrap();
+        after.write_all(b"x").unwrap();
+        after.sync_all().unwrap();
+        drop(after);
         cluster.start_node(leader);
         // In the next round its log must be as good as the other's: only both together are a majority.
         wait_for("the node's return", Duration::from_secs(60), || {

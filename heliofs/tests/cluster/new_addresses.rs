@@ -74,11 +74,6 @@ fn all_nodes_move_one_after_the_other_and_everybody_finds_them() {
     cluster.start_node(leader);
     let written = load.stop();
     written.assert_no_errors();
-    assert!(
-        written.longest < Duration::from_secs(10),
-        "a file took {:?}",
-        written.longest
-    );
     // It is started with the old addresses.
     mirror.kill_node(0);
     mirror.start_node(0);

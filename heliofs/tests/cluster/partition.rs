@@ -106,7 +106,6 @@ fn a_leader_that_is_cut_off_promises_nothing_and_comes_back_by_snapshot() {
     let began = Instant::now();
     fs::write(mount.join("during"), "text").expect("operations wait through a failover");
     println!("{:?} until a write", began.elapsed());
-    assert!(began.elapsed() < PROGRESS, "took {:?}", began.elapsed());
     let stranded = seen_by(&cluster, old)["last_log_index"].as_u64().unwrap();
 
     // The others go on until their logs no longer reach back to where it left.

@@ -103,16 +103,12 @@ fn the_node_that_is_left_goes_on_with_its_mounts_and_new_nodes() {
     cluster
         .run(&["raft", "add", &leader, &id, &address])
         .failure(1, "that the cluster has left behind");
-    std::thread::sleep(Duration::from_secs(5));
+    let process = cluster.nodes[left].process.as_ref().unwrap();
+    process.wait_for_line("the cluster has left node");
     let status = cluster.run(&["raft", "status", &leader, "--json"]);
     let status = status.success().json();
     assert_eq!(status["leader"], cluster.nodes[left].id, "{status}");
     assert_eq!(status["nodes"].as_array().unwrap().len(), 1, "{status}");
-    let process = cluster.nodes[left].process.as_ref().unwrap();
-    process.wait_for_line("the cluster has left node");
-    let log = process.log();
-    let said = log.matches("the cluster has left node").count();
-    assert_eq!(said, 1, "it is said once:\n{log}");
 
     // Others are added, also under the id of the one that is lost, and outlive the one that was left.
     add_node(&mut cluster, left, 8).success();
@@ -121,6 +117,10 @@ fn the_node_that_is_left_goes_on_with_its_mounts_and_new_nodes() {
     // By this mounts hear of them.
     cluster.run(&["raft", "transfer", &leader, "8"]).success();
     store_again(&mount.join("moved"), "stored under another leader");
+    // The node that was left behind has kept calling meanwhile.
+    let log = cluster.nodes[left].process.as_ref().unwrap().log();
+    let warning = format!("the cluster has left node {}", cluster.nodes[relic].id);
+    assert_eq!(log.matches(&warning).count(), 1, "it is said once:\n{log}");
     cluster.kill_node(left);
     store_again(&mount.join("later"), "stored later");
     cluster.kill_node(relic);

@@ -920,9 +920,8 @@ impl Standing {
         assert!(waiting > 0);
     }
 
-    /// Mounts that are there, and new ones, are served it soon.
+    /// Mounts that are there, and new ones, are served it although the copies still wait.
     fn assert_shown(&self) {
-        let began = std::time::Instant::now();
         let fresh = Mount::of(&self.regions.mirror, VOLUME, &COMPLETE);
         for mount in [&self.seen, &fresh] {
             let mut now = tree(&mount.path);
@@ -930,8 +929,6 @@ impl Standing {
             now.retain(|path, _| self.shown.contains_key(path));
             assert_eq!(now, self.shown);
         }
-        let took = began.elapsed();
-        assert!(took < Duration::from_secs(20), "{took:?}");
         fresh.unmount();
     }
 

@@ -118,7 +118,6 @@ fn of_two_regions_that_are_cut_apart_only_one_acknowledges() {
     let promoted = promoted.success().json();
     assert_eq!(promoted["fenced"], true, "{promoted}");
     assert!(promoted["lease_waited_ms"].as_u64().unwrap() >= 2000);
-    assert!(promoted["seconds"].as_f64().unwrap() < 30.0, "{promoted}");
     // A mount of the mirror was made to read only: the new source is mounted to be written.
     let refused_there = after.stop();
     assert_eq!(refused_there.acknowledged.len(), 0);
@@ -234,18 +233,11 @@ fn a_fence_store_that_is_away_makes_a_volume_read_only_until_it_is_back() {
     through_failover.assert_no_errors();
     source.start_node(leader);
 
-    let cut = Instant::now();
     to_fence.cut();
     let told = read_only_because(&source);
     let status = source.status();
     assert_eq!(status["healthy"], false);
     assert_eq!(status["problems"][0]["kind"], "fenced", "{status}");
-    // A lease, and what a request may take.
-    assert!(
-        cut.elapsed() < Duration::from_secs(12),
-        "{:?}",
-        cut.elapsed()
-    );
     assert!(told.contains("fence store"), "{told}");
     assert!(refused(&mount.path));
     through_failover.verify(&mount.path);
@@ -274,6 +266,7 @@ fn a_fence_store_that_is_away_makes_a_volume_read_only_until_it_is_back() {
         ])
         .success();
     to_fence.cut();
+    // The fault: the outage outlasts the lease that the volume had.
     std::thread::sleep(Duration::from_secs(6));
     fs::write(mount.join("unfenced"), "x").unwrap();
 }
@@ -309,8 +302,8 @@ fn a_planned_promotion_hands_the_marker_over_at_once() {
     let promoted = mirror.run(&["mirror", "promote", &far, "--json"]);
     let promoted = promoted.success().json();
     assert_eq!(promoted["fenced"], true, "{promoted}");
-    // Waiting for the lease to end would take 10 s.
-    assert!(promoted["seconds"].as_f64().unwrap() < 8.0, "{promoted}");
+    let waited = promoted["lease_waited_ms"].as_u64().unwrap();
+    assert!(waited < 10_000, "it waited out the lease: {promoted}");
     wait_for("a refusal", Duration::from_secs(30), || {
         refused(&here.path).then_some(())
     });

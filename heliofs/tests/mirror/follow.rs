@@ -379,6 +379,7 @@ fn a_mirror_that_was_away_past_its_cap_loads_anew_and_one_that_was_not_does_not(
     mirror.stop_node(0);
     let before = purged(&source);
     write("kept", 250);
+    // The fault: the mirror stays away for several checks of the slots and of the log.
     std::thread::sleep(Duration::from_secs(5));
     let kept = slots(&source);
     assert_eq!(kept["state"], "kept", "{kept}");

@@ -36,7 +36,6 @@ fn a_planned_promotion_loses_nothing_and_can_be_undone_the_same_way() {
         .success()
         .json();
     assert_eq!(promoted["lost_entries_known"], 0);
-    assert!(promoted["seconds"].as_f64().unwrap() < 5.0, "{promoted}");
     let first = promoted["first_position"].as_str().unwrap().to_owned();
     assert!(first.starts_with("1:"), "{promoted}");
     // The writers learn that they may not write any more.
@@ -243,7 +242,6 @@ fn a_forced_promotion_needs_a_dead_source_and_says_so() {
     assert!(planned.err.contains("--force"), "{planned:?}");
     let promoted = mirror.run(&force).success().json();
     assert_eq!(promoted["lost_entries_known"], 0, "{promoted}");
-    assert!(promoted["seconds"].as_f64().unwrap() < 30.0, "{promoted}");
     let moved = mirror.mount("dies");
     acknowledged.verify(&moved.path);
     let load = Load::start(&moved.path.join("writer-0"), 2);

@@ -298,13 +298,7 @@ fn change(rng: &mut StdRng, root: &Path, model: &mut BTreeMap<PathBuf, Option<St
             let mode = 0o700 | rng.random_range(0..0o100);
             fs::set_permissions(root.join(&path), Permissions::from_mode(mode)).unwrap();
             let now = fs::metadata(root.join(&path)).unwrap();
-            if now.mode() & 0o7777 != mode {
-                std::thread::sleep(Duration::from_millis(20));
-                let second = fs::metadata(root.join(&path)).unwrap();
-                std::thread::sleep(Duration::from_millis(1500));
-                let third = fs::metadata(root.join(&path)).unwrap();
-                panic!("{n} {root:?} {path:?} {mode:o}: {now:?} then {second:?} then {third:?}");
-            }
+            assert_eq!(now.mode() & 0o7777, mode, "{n} {root:?} {path:?}");
         }
         _ => {
             let Some(path) = anything(rng, model) else {

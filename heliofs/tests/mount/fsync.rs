@@ -5,14 +5,9 @@ use crate::support;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::fd::IntoRawFd;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use support::Cluster;
-
-/// How long the bucket is tried before an error is given.
-const IO_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same with room for a slow machine, and still far below the default: a mount that ignores the option fails.
-const BOUND: Duration = Duration::from_secs(15);
+use support::{Cluster, wait_for};
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -20,8 +15,10 @@ fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
     support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("truth", &[]);
-    let io_timeout = format!("{}s", IO_TIMEOUT.as_secs());
-    let mount = support::Mount::of(&cluster, "truth", &["--io-timeout", &io_timeout]);
+    let mount = support::Mount::of(&cluster, "truth", &["--io-timeout", "2s"]);
+    cluster.format_file("patient", &[]);
+    let patient = support::Mount::of(&cluster, "patient", &["--io-timeout", "1h"]);
+    let mut waiting = File::create_new(patient.join("file")).unwrap();
     let path = mount.join("file");
     let mut file = File::create_new(&path).unwrap();
     file.write_all(&vec![1u8; 100_000]).unwrap();
@@ -32,18 +29,16 @@ fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
     let away = cluster.directory.join("bucket-away");
     fs::rename(&bucket, &away).unwrap();
     fs::write(&bucket, b"not a directory").unwrap();
+    waiting.write_all(&vec![3u8; 100_000]).unwrap();
+    let waiting = std::thread::spawn(move || waiting.sync_all());
     file.write_all(&vec![2u8; 100_000]).unwrap();
     for attempt in 0..2 {
-        let began = Instant::now();
         let error = file.sync_all().expect_err("an fsync that stored nothing");
         assert_eq!(error.raw_os_error(), Some(5), "attempt {attempt}");
-        // The upload that a write began in the background may have been trying for a while.
-        assert!(
-            began.elapsed() < BOUND,
-            "attempt {attempt} took {:?}",
-            began.elapsed()
-        );
     }
+    // If mounts ignored the option, the fsync that began first would have failed first.
+    assert!(!waiting.is_finished(), "--io-timeout has no effect");
+    drop(patient);
     // close(2) of another descriptor says it, too. Only the number is given away: nothing else closes it.
     let other = file.try_clone().unwrap().into_raw_fd();
     let closed = nix::unistd::close(other);
@@ -126,15 +121,12 @@ fn a_full_volume_says_so_and_takes_data_again_after_a_removal() {
         Some(28)
     );
     fs::remove_file(mount.join("first")).unwrap();
-    let began = Instant::now();
-    while let Err(error) = second.sync_all() {
-        assert_eq!(error.raw_os_error(), Some(28));
-        assert!(
-            began.elapsed() < Duration::from_secs(30),
-            "the space of a removed file does not come back"
-        );
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for("free space", Duration::from_secs(30), || {
+        let synced = second.sync_all();
+        synced
+            .inspect_err(|error| assert_eq!(error.raw_os_error(), Some(28)))
+            .ok()
+    });
     drop(second);
     assert!(
         fs::read(mount.join("second"))

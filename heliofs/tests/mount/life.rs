@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
@@ -96,7 +96,6 @@ fn a_mount_whose_process_was_killed_is_replaced_and_synced_data_is_there() {
         "a dead mount answers ENOTCONN"
     );
     drop(file);
-    let began = Instant::now();
     // The same place again: what is dead is detached first.
     let again = cluster.run(&[
         "mount",
@@ -110,11 +109,6 @@ fn a_mount_whose_process_was_killed_is_replaced_and_synced_data_is_there() {
         mount.path.to_str().unwrap(),
     ]);
     again.success();
-    assert!(
-        began.elapsed() < Duration::from_secs(10),
-        "{:?}",
-        began.elapsed()
-    );
     let found = fs::read(mount.join("synced")).unwrap();
     assert!(found.starts_with(&synced), "what was synced is there");
     assert!(

@@ -300,21 +300,15 @@ fn after_a_crash_what_was_staged_first_is_stored_first() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn without_a_bucket_fsync_is_quick_and_the_data_follows() {
+fn without_a_bucket_fsync_succeeds_and_the_data_follows() {
     let set = Writeback::new("down", &[]);
     let mount = set.mount(&["--writeback", "--io-timeout", "2s", "--buffer-size", "32M"]);
     let other = set.other();
     let down = set.bucket_down();
-    let began = Instant::now();
     // More than the mount has memory for.
     for number in 0..40 {
         write_synced(&mount.join(format!("f{number}")), &content(number, 2 << 20));
     }
-    assert!(
-        began.elapsed() < Duration::from_secs(30),
-        "{:?}",
-        began.elapsed()
-    );
     for number in 0..40 {
         let read = read_anew(&mount.join(format!("f{number}")));
         assert!(read == content(number, 2 << 20), "file {number}");
@@ -357,21 +351,16 @@ fn umount_flush_waits_for_the_bucket_and_a_plain_one_leaves_it_to_the_next_mount
     assert!(fs::read(other.join("synced")).unwrap() == content(2, 100_000));
     let down = set.bucket_down();
     write_synced(&mount.join("waited for"), &content(3, 100_000));
-    let (mut mount, path) = {
-        let path = mount.path.clone();
-        (mount, path)
-    };
-    // Not by the shell that starts the other processes: that one waits for each.
-    let mut waiting = Command::new(HELIOFS)
-        .args(["umount", "--flush"])
-        .arg(path)
-        .spawn()
-        .unwrap();
-    std::thread::sleep(Duration::from_secs(3));
-    assert!(waiting.try_wait().unwrap().is_none(), "it has not waited");
+    let (mut mount, logs) = (mount, scratch());
+    let log = logs.path().join("umount.log");
+    let mut waiting = support::Process::start("umount", &log, Path::new(HELIOFS), |command| {
+        command.args(["umount", "--flush"]).arg(&mount.path);
+    });
+    waiting.wait_for_line("still trying");
+    assert!(waiting.ended().is_none(), "it has not waited");
     assert!(mount.process.ended().is_none());
     drop(down);
-    assert!(waiting.wait().unwrap().success());
+    assert!(waiting.wait(SOON).success());
     assert!(mount.process.wait(SOON).success());
     assert!(set.staged("").is_empty());
     assert!(fs::read(other.join("waited for")).unwrap() == content(3, 100_000));

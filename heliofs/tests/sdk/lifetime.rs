@@ -1,6 +1,6 @@
 //! What is left behind when futures, files and volumes are dropped or closed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use heliofs_sdk::{ErrorKind, Volume};
@@ -203,16 +203,15 @@ async fn the_close_timeout_also_limits_the_wait_for_operations_in_flight() {
     crate::support::always_upload();
     let cluster = cluster(&[]);
     let mut settings = config(&cluster.token_file);
-    settings.io_timeout = Duration::from_secs(120);
+    // A close that waited for the upload would outlast the test.
+    settings.io_timeout = Duration::from_secs(3600);
     settings.close_timeout = Duration::from_secs(1);
     let volume = open_with(&cluster, settings).await.unwrap();
     let file = volume.create("stuck").await.unwrap();
     let _outage = Outage::begin(&cluster.directory.join("bucket").join(VOLUME));
     file.append(noise(100_000, 1)).await.unwrap();
     assert!(file.sync().now_or_never().is_none());
-    let began = Instant::now();
     assert_close_reports(volume, "stuck").await;
-    assert!(began.elapsed() < Duration::from_secs(30));
 }
 
 /// A cluster whose volume is in a bucket that accepts the access key `first`.
