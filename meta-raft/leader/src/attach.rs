@@ -343,7 +343,7 @@ impl Leader {
             if soft.is_outdated(session, hello.attempt) {
                 return Err(Status::unavailable("the session has reconnected since"));
             }
-            if soft.is_evicting(session) {
+            if soft.sessions.is_evicting(session) {
                 return Err(Status::unavailable("the session is being evicted"));
             }
             // Of an earlier release it may name what it has just unlocked.
@@ -368,7 +368,8 @@ impl Leader {
             if !soft.attach(session, stream, outbox.clone(), facts, now) {
                 return Ok(None);
             }
-            soft.set_follows_promotion(session, hello.follows_promotion);
+            soft.sessions
+                .set_follows_promotion(session, hello.follows_promotion);
             if hello.reads_encrypted_inline {
                 volume.older_sessions.lock().remove(&session);
             } else {

@@ -9,8 +9,10 @@
 //! cases, but only afterwards is it known which inodes a rename or a removal touches.
 
 mod barrier;
+mod commands;
 mod debts;
 mod removals;
+pub(crate) mod requests;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,7 @@ pub(crate) use self::barrier::Barrier;
 pub(crate) use self::debts::Cached;
 use self::debts::Debts;
 use self::removals::Removals;
+use self::requests::Request;
 use crate::interest::{Effects, Interest, Told, What, untracked};
 use crate::opens::Opens;
 use crate::outbox::Outbox;
@@ -59,7 +62,7 @@ impl Post<'_> {
 pub(crate) struct Grants {
     /// Its holders are sessions, because a client's caches outlive its stream.
     pub(crate) interest: Interest,
-    debts: Debts,
+    pub(crate) debts: Debts,
     /// Until then, a kernel may use what an earlier leader granted and this one does not follow.
     unknown_until: Option<Instant>,
     /// By inode, until when it gets no lease.
@@ -160,7 +163,7 @@ impl Grants {
 
     pub(crate) fn confirmed(&mut self, session: u64, numbers: &[u64]) {
         for number in numbers {
-            self.debts.answered(session, *number);
+            self.debts.answered(session, Request::Confirm(*number));
         }
     }
 
@@ -299,8 +302,8 @@ impl Grants {
     }
 
     pub(crate) fn give_back(&mut self, session: u64, ino: u64) {
-        if let Some(number) = self.debts.request(session, Cached::Lease(ino)) {
-            self.debts.answered(session, number);
+        if let Some(request) = self.debts.request(session, Cached::Lease(ino)) {
+            self.debts.answered(session, request);
         }
     }
 

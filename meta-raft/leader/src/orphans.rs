@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use heliofs_proto::v1::{self, command::Op};
+
 /// Most inodes in each set; a search finds the others.
 const NAMED_MAX: usize = 1 << 16;
 
@@ -56,6 +58,26 @@ impl Orphans {
         if self.search.is_some() && self.linked.len() < NAMED_MAX {
             self.linked.insert(ino);
         }
+    }
+
+    /// Follows unnamed files from their creation to their link. Returns whether one was created.
+    pub(crate) fn track_unnamed(&mut self, command: &v1::Command, reply: &v1::Reply) -> bool {
+        match (&command.op, &reply.attr) {
+            (Some(Op::Create(_)), Some(attr)) if attr.nlink == 0 => {
+                self.add(attr.ino);
+                return true;
+            }
+            (Some(Op::Link(link)), _) => self.linked(link.ino),
+            (Some(Op::Batch(batch)), _) => {
+                for change in batch.changes.iter().take(reply.applied as usize) {
+                    if let Some(v1::change::Op::Link(link)) = &change.op {
+                        self.linked(link.ino);
+                    }
+                }
+            }
+            _ => {}
+        }
+        false
     }
 
     /// There are orphans that nobody named.

@@ -1,4 +1,4 @@
-//! What a leader knows of holds beside the records: which it has recalled, who waits, and what is over and not logged yet. Pure.
+//! What a leader knows of holds beside the records: who wants them, and what is over and not logged yet. Pure.
 //!
 //! All of it may be lost. Then a record names a hold that its session has forgotten, and that session returns it when it is recalled.
 
@@ -9,17 +9,25 @@ use std::collections::HashMap;
 use heliofs_proto::v1::Grant;
 use tokio::sync::oneshot;
 
+use crate::grants::requests::{Request, Requests};
+
 /// Ends (without a value) when the hold that was waited for is over.
 pub type Returned = oneshot::Receiver<()>;
 
 /// Holds that are returned unasked and kept in mind until they are logged; bounds the memory that a hostile client can take.
 const RETURNED_MAX: usize = 1 << 20;
 
+/// A lease that a mount of an earlier release has brought along, until it is returned.
+pub(crate) struct Lease {
+    pub hold: Grant,
+    pub is_directory: bool,
+}
+
 /// Of one volume.
 #[derive(Default)]
 pub(crate) struct Recalls {
-    /// By session: asked for and not returned, and who waits for that.
-    asked: HashMap<u64, HashMap<Grant, Vec<oneshot::Sender<()>>>>,
+    /// By inode.
+    pub(crate) earlier: HashMap<u64, Lease>,
     /// Returned and not logged, with the seq by which all that was answered under them had taken effect.
     returned: HashMap<Grant, u64>,
     /// By session: its grants up to this number are over.
@@ -47,41 +55,37 @@ impl Recalls {
         returned.copied()
     }
 
-    /// Notes who waits for a hold, or for the answer to a recall of all. `true`: its session has yet to be asked.
-    pub(crate) fn ask(&mut self, hold: Grant) -> (Returned, bool) {
-        let (waiter, returned) = oneshot::channel();
-        let asked = self.asked.entry(hold.session).or_default();
-        let is_asked = asked.contains_key(&hold);
-        let waiters = asked.entry(hold).or_default();
-        // Those that gave up since (their streams ended) make room.
-        waiters.retain(|waiter| !waiter.is_closed());
-        waiters.push(waiter);
-        (returned, !is_asked)
+    pub(crate) fn return_earlier(&mut self, requests: &mut Requests, session: u64, ino: u64) {
+        let lease = self.earlier.get(&ino).map(|lease| lease.hold);
+        if let Some(hold) = lease.filter(|hold| hold.session == session) {
+            self.earlier.remove(&ino);
+            self.answered(requests, hold);
+        }
     }
 
-    /// What a session has yet to return.
-    pub(crate) fn asked_of(&self, session: u64) -> impl Iterator<Item = Grant> {
-        let asked = self.asked.get(&session).into_iter();
-        asked.flat_map(|asked| asked.keys().copied())
+    pub(crate) fn forget_earlier(&mut self, requests: &mut Requests, session: u64) {
+        let own = |_: &u64, lease: &mut Lease| lease.hold.session == session;
+        for (_, lease) in Vec::from_iter(self.earlier.extract_if(own)) {
+            self.answered(requests, lease.hold);
+        }
     }
 
-    /// Whether somebody waits for a hold of this session.
-    pub(crate) fn is_waited_for(&self, session: u64) -> bool {
-        let asked = self.asked.get(&session).into_iter();
-        let mut waiters = asked.flat_map(|asked| asked.values().flatten());
-        self.queries.is_waited_for(session) || waiters.any(|waiter| !waiter.is_closed())
+    pub(crate) fn has_earlier_directories(&self, session: u64) -> bool {
+        self.earlier
+            .values()
+            .any(|it| it.is_directory && it.hold.session == session)
     }
 
     /// A recall is answered: who waits goes on. Whether there was one.
-    pub(crate) fn answered(&mut self, hold: Grant) -> bool {
-        let was_queried = self.queries.end(hold);
-        let asked = self.asked.get_mut(&hold.session);
-        asked.is_some_and(|asked| asked.remove(&hold).is_some()) || was_queried
+    pub(crate) fn answered(&mut self, requests: &mut Requests, hold: Grant) -> bool {
+        let was_reported = self.queries.latest.remove(&hold).is_some();
+        let was_queried = requests.end(hold.session, Request::Report(hold.ino, hold.number));
+        requests.end(hold.session, hold.into()) || was_queried || was_reported
     }
 
     /// A hold that the records name is returned, at seq `at`.
-    pub(crate) fn give_back(&mut self, hold: Grant, at: u64) {
-        let was_asked = self.answered(hold);
+    pub(crate) fn give_back(&mut self, requests: &mut Requests, hold: Grant, at: u64) {
+        let was_asked = self.answered(requests, hold);
         self.is_urgent |= was_asked;
         let has_room = was_asked || self.returned.len() < RETURNED_MAX;
         if has_room && self.returned.insert(hold, at).is_none() {
@@ -90,8 +94,8 @@ impl Recalls {
     }
 
     /// All of a session's holds that were granted up to seq `at` end before they are returned.
-    pub(crate) fn pass_over(&mut self, session: u64, at: u64) {
-        self.end_session(session);
+    pub(crate) fn pass_over(&mut self, requests: &mut Requests, session: u64, at: u64) {
+        self.end_session(requests, session);
         self.passed_over.insert(session, at);
         self.unlogged.push(Grant {
             ino: 0,
@@ -107,9 +111,9 @@ impl Recalls {
     }
 
     /// Nobody waits for the session any more.
-    pub(crate) fn end_session(&mut self, session: u64) {
-        self.asked.remove(&session);
-        self.queries.end_session(session);
+    pub(crate) fn end_session(&mut self, requests: &mut Requests, session: u64) {
+        requests.end_delegations(session);
+        self.queries.latest.retain(|it, _| it.session != session);
         self.passed_over.remove(&session);
     }
 

@@ -3,7 +3,7 @@
 //! It lies under one mutex per volume, so that "what was told" and "what changed" have one order. No I/O, no waiting: time
 //! is an argument, and what has to be sent goes into the streams' queues.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,14 +12,16 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use meta_core::limits::CORE_LEVEL_MOUNTS;
 
+use self::history::History;
+use self::locking::Locks;
 use self::sessions::{Session, Sessions};
 use crate::Pinned;
 use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
 use crate::claims::Claims;
 use crate::grace::Grace;
 use crate::grants::Grants;
-use crate::interest::{Effects, StreamId};
-use crate::locks::{LockTable, Ticket};
+use crate::grants::requests::Request;
+use crate::interest::StreamId;
 use crate::opens::Opens;
 use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
@@ -30,6 +32,7 @@ mod claiming;
 pub(crate) mod confirming;
 mod covering;
 mod earlier;
+mod history;
 mod holders;
 mod holding;
 mod leasing;
@@ -42,12 +45,6 @@ mod telling;
 mod tests;
 
 pub use opening::Makes;
-
-/// Commands whose effects are remembered for answers that were read before them and are told after.
-const RECENT_MAX: usize = 4096;
-
-/// Lock requests of one session that wait; above it, they are refused.
-const LOCK_WAITS_MAX: usize = 4096;
 
 /// What a client said about itself.
 #[derive(Clone, Debug, Default)]
@@ -80,21 +77,6 @@ impl std::fmt::Display for ClientFacts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.host, self.mount_point)
     }
-}
-
-/// One of the last commands.
-struct Recent {
-    seq: u64,
-    effects: Effects,
-    /// The stream that it has granted delegations to, or whose deferred operations it has applied.
-    holder: Option<StreamId>,
-}
-
-/// A lock request that waits for its claim, or for sessions that may have the lock.
-struct Deferred {
-    ticket: Ticket,
-    lock: v1::Lock,
-    test: bool,
 }
 
 /// What a change of the soft state makes worth doing.
@@ -145,7 +127,7 @@ pub enum Telling {
 
 /// A volume's soft state.
 pub struct Soft {
-    sessions: Sessions,
+    pub(crate) sessions: Sessions,
     opens: Opens,
     pub(crate) recalls: Recalls,
     pub(crate) grants: Grants,
@@ -153,10 +135,6 @@ pub struct Soft {
     pub(crate) survey: Survey,
     /// The volume's feature version has claims.
     knows_claims: bool,
-    /// The last command that moved extents without changing their files.
-    relocated: Position,
-    /// By inode.
-    earlier: HashMap<u64, earlier::Lease>,
     /// The number of the last call to store everything, or to return it.
     calls: u64,
     /// The volume's core level has holders. Until then nothing is granted.
@@ -169,12 +147,11 @@ pub struct Soft {
     stops: usize,
     /// The first call that was made after delegations had stopped.
     stop_call: u64,
-    locks: LockTable,
-    grace: Grace,
+    locks: Locks,
+    pub(crate) grace: Grace,
     /// Orphans still rest: see [`Soft::look`].
     resting: bool,
-    deferred: Vec<Deferred>,
-    recent: VecDeque<Recent>,
+    history: History,
     /// By session and directory, when it was last granted on request.
     directory_grants: HashMap<(u64, u64), Instant>,
     seen: Position,
@@ -208,19 +185,16 @@ impl Soft {
             claims: Claims::awaiting(known),
             survey: Survey::default(),
             knows_claims: false,
-            relocated: Position::START,
-            earlier: HashMap::new(),
             calls: 0,
             stopped: false,
             full: false,
             stops: 0,
             stop_call: 0,
             knows_holders: false,
-            locks: LockTable::default(),
+            locks: Locks::default(),
             grace,
             resting: true,
-            deferred: Vec::new(),
-            recent: VecDeque::new(),
+            history: History::new(),
             directory_grants: HashMap::new(),
             seen: Position::START,
             orphans: Orphans::default(),
@@ -267,7 +241,9 @@ impl Soft {
 
     /// Whether others have locks by now that conflict with these, which a session names when it comes back: its time was over.
     pub fn has_lost(&self, session: u64, locks: &[v1::Lock]) -> bool {
-        locks.iter().any(|lock| self.locks.is_lost(session, lock))
+        locks
+            .iter()
+            .any(|lock| self.locks.table.is_lost(session, lock))
     }
 
     /// Whether the session has attached with a later hello than this one, which was under way for long.
@@ -302,6 +278,8 @@ impl Soft {
             outbox.send(Outgoing::Moved(leader.clone()));
         }
         self.grants.interest.begin(session);
+        // A new stream is asked again.
+        self.grants.debts.requests.end(session, Request::Flush);
         self.sessions.attach(session, stream, outbox, facts, now);
         self.survey.returned(session);
         true
@@ -324,10 +302,14 @@ impl Soft {
     pub fn reassert(&mut self, session: u64, opens: &[u64], locks: &[v1::Lock]) -> Wake {
         let mut freed = self.opens.reassert(session, opens);
         freed.extend(self.grants.end_leases(session));
-        self.forget_earlier(session);
-        self.recall_again(session);
+        let requests = &mut self.grants.debts.requests;
+        self.recalls.forget_earlier(requests, session);
+        if !self.sessions.get(session).is_some_and(Session::may_hold) {
+            self.recalls.end_session(requests, session);
+        }
+        requests.repeat(&self.sessions, session);
         // What it does not name it does not hold: an unlock may have been lost with the stream.
-        let (granted, lost) = self.locks.resume(session, locks);
+        let (granted, lost) = self.locks.table.resume(session, locks);
         for (lock, verdict) in lost {
             let mount = self.facts(session);
             let ino = lock.ino;
@@ -342,7 +324,7 @@ impl Soft {
         }
         // The reset follows the claims, because it tells the next leader that they are complete.
         self.claims.heard(session);
-        self.granted(granted);
+        self.locking().1.granted(granted);
         self.freed(&freed)
     }
 
@@ -365,7 +347,8 @@ impl Soft {
 
     /// Decides the locks that no longer wait for the grace period.
     pub fn end_grace(&mut self, now: Instant) -> Wake {
-        self.decide_deferred(now);
+        let (locks, mut cx) = self.locking();
+        locks.decide_deferred(&mut cx, now);
         Wake::reaper(self.grace.is_over(now))
     }
 
@@ -386,7 +369,7 @@ impl Soft {
             self.resting = false;
             self.survey.forget_new();
         }
-        let ended = !self.deferred.is_empty() && self.end_grace(now).reap;
+        let ended = self.locks.has_deferred() && self.end_grace(now).reap;
         Wake::reaper(ended || rested)
     }
 
@@ -394,8 +377,8 @@ impl Soft {
     pub fn detach(&mut self, session: u64, stream: StreamId, now: Instant) {
         if self.sessions.detach(session, stream, now) {
             // Nobody could be told of a grant; the client asks again on its next stream.
-            self.locks.forget_waits(session);
-            self.deferred.retain(|it| it.ticket.session != session);
+            self.locks.table.forget_waits(session);
+            self.locks.forget_deferred(session);
         }
     }
 
@@ -415,13 +398,6 @@ impl Soft {
     pub fn use_proxies(&mut self, session: u64, proxies: v1::ProxyUse) {
         if let Some(known) = self.sessions.get_mut(session) {
             known.facts.proxies = Some(proxies);
-        }
-    }
-
-    /// Keeps the session's report for operators.
-    pub(crate) fn note_activity(&mut self, session: u64, activity: v1::ClientActivity) {
-        if let Some(known) = self.sessions.get_mut(session) {
-            known.activity = Some(activity);
         }
     }
 
@@ -465,10 +441,6 @@ impl Soft {
         Some(heard)
     }
 
-    pub(crate) fn is_evicting(&self, session: u64) -> bool {
-        self.sessions.get(session).is_some_and(|it| it.evicted)
-    }
-
     /// Whether this state belongs to a term or a volume that has ended.
     pub(crate) fn is_over(&self) -> bool {
         self.moved.is_some()
@@ -493,14 +465,16 @@ impl Soft {
         self.sessions.remove(session);
         self.grants.interest.end(session);
         self.claims.end_session(session);
-        self.deferred.retain(|it| it.ticket.session != session);
-        let granted = self.locks.end_session(session);
-        self.granted(granted);
+        self.locks.forget_deferred(session);
+        let granted = self.locks.table.end_session(session);
+        self.locking().1.granted(granted);
         self.deletions.end_session(session);
         self.copies.end_session(session);
         self.compaction.end_session(session);
-        self.forget_earlier(session);
-        self.recalls.end_session(session);
+        let requests = &mut self.grants.debts.requests;
+        requests.end(session, Request::Flush);
+        self.recalls.forget_earlier(requests, session);
+        self.recalls.end_session(requests, session);
         let mut freed = self.opens.end_session(session);
         freed.extend(self.grants.end_leases(session));
         let wake = self.freed(&freed);
@@ -524,13 +498,6 @@ impl Soft {
         }
     }
 
-    /// Notes what the session's hello says about following a promotion.
-    pub(crate) fn set_follows_promotion(&mut self, session: u64, follows: bool) {
-        if let Some(known) = self.sessions.get_mut(session) {
-            known.follows_promotion = follows;
-        }
-    }
-
     /// What `heliofs status` shows.
     pub fn status(&self, volume: u32, now: Instant) -> Vec<v1::SessionStatus> {
         let status = |(id, known): (&u64, &Session)| v1::SessionStatus {
@@ -541,7 +508,7 @@ impl Soft {
             build: known.facts.build.clone(),
             pid: known.facts.pid,
             opens: self.opens.count(*id) as u64,
-            locks: self.locks.held(*id) as u64,
+            locks: self.locks.table.held(*id) as u64,
             silent_ms: known.silence(now).as_millis() as u64,
             connected: known.stream.is_some(),
             // A writing mount of an earlier release declines directory delegations only in order to follow.

@@ -189,7 +189,7 @@ impl SessionStream {
                 soft.use_proxies(self.session, proxies);
             }
             if let Some(activity) = frame.activity {
-                soft.note_activity(self.session, activity);
+                soft.sessions.note_activity(self.session, activity);
             }
             for request in &frame.cancels {
                 soft.cancel(self.ticket(*request));
@@ -255,8 +255,7 @@ impl SessionStream {
                 }
                 Body::Unflushed(report) => {
                     if let Some(mut soft) = self.soft() {
-                        let at = soft.seen();
-                        soft.recalls.queries.reported(self.session, report, at);
+                        soft.attr_reported(self.session, report);
                     }
                     self.respond(id, v1::Response::default());
                 }

@@ -43,7 +43,7 @@ pub(super) async fn run(leader: Arc<Leader>) {
                 (wake, expired, soft.overdue(now))
             };
             leader.hub.wake(&volume, wake);
-            let rested = volume.soft().rests_until();
+            let rested = volume.soft().grace.rests_until();
             if (looked..looked + every).contains(&rested) {
                 // The reaper need not wait for the next tick.
                 let (leader, volume) = (Arc::clone(&leader), Arc::clone(&volume));

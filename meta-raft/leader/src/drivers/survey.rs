@@ -56,7 +56,7 @@ async fn serve(leader: &Leader, volume: Arc<VolumeSessions>) -> u32 {
 async fn step(leader: &Leader, volume: &VolumeSessions) -> Result<(), Corruption> {
     let (current, is_needed, is_outdated) = {
         let soft = volume.soft();
-        let is_needed = soft.has_claims() && !soft.knows_all_opens(Instant::now());
+        let is_needed = soft.has_claims() && !soft.grace.may_reap(Instant::now());
         (
             soft.survey.current.clone(),
             is_needed,

@@ -3,14 +3,11 @@
 //! A change inherits the barriers of the changes before it, so a list of recalls would grow with
 //! each command of a large removal. A barrier keeps only a range of recall numbers for each reader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tokio::sync::watch;
-
-/// The numbers of one reader's recalls that it has not answered.
-pub(super) type Unanswered = watch::Sender<BTreeSet<u64>>;
+use super::requests::{Pending, Request, Unanswered};
 
 /// Why a client was asked. A barrier merges the spans of one session that have the same cause.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -28,15 +25,15 @@ pub(super) enum Cause {
 pub(super) struct Span {
     pub session: u64,
     pub cause: Cause,
-    pub first: u64,
-    pub last: u64,
+    pub first: Request,
+    pub last: Request,
     /// When the reader stops using the leases even if no recall reaches it.
     pub expires: Instant,
     pub unanswered: Unanswered,
 }
 
 impl Span {
-    fn is_answered(&self, unanswered: &BTreeSet<u64>) -> bool {
+    fn is_answered(&self, unanswered: &BTreeMap<Request, Pending>) -> bool {
         unanswered.range(self.first..=self.last).next().is_none()
     }
 
@@ -54,12 +51,13 @@ impl Barrier {
     pub(super) fn until(expires: Option<Instant>) -> Self {
         let (session, cause) = (super::NOBODY, Cause::Confirmation(0));
         Self(expires.map(|expires| {
-            let unanswered = Unanswered::new(BTreeSet::from([0]));
+            let never = Request::Confirm(0);
+            let unanswered = Unanswered::new([(never, Pending::default())].into());
             let span = Span {
                 session,
                 cause,
-                first: 0,
-                last: 0,
+                first: never,
+                last: never,
                 expires,
                 unanswered,
             };
@@ -122,18 +120,18 @@ mod tests {
     #[test]
     fn a_recall_is_awaited_although_the_readers_earlier_set_is_answered() {
         let (mut barrier, now) = (Barrier::default(), Instant::now());
-        for number in [1, 2] {
+        for number in [1, 2].map(Request::Lease) {
             let span = Span {
                 session: 1,
                 cause: Cause::Change,
                 first: number,
                 last: number,
                 expires: now + Duration::from_secs(1),
-                unanswered: Unanswered::new(BTreeSet::from([number])),
+                unanswered: Unanswered::new([(number, Pending::default())].into()),
             };
             barrier.add([&span], now);
             assert!(barrier.is_pending(now));
-            span.unanswered.send_modify(BTreeSet::clear);
+            span.unanswered.send_modify(BTreeMap::clear);
             assert!(!barrier.is_pending(now));
         }
     }

@@ -8,12 +8,10 @@ use std::time::Instant;
 
 use heliofs_proto::v1;
 
-use super::barrier::{Barrier, Cause, Span, Unanswered};
+use super::barrier::{Barrier, Cause, Span};
+use super::requests::{LEASES, Request, Requests};
 use crate::outbox::Outgoing;
 use crate::soft::sessions::Sessions;
-
-/// Recalls of leases are numbered from here, so that a range of them includes no confirmation.
-const FIRST_LEASE: u64 = 1 << 63;
 
 /// What a client or its kernel uses without asking.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -34,21 +32,13 @@ struct Debt {
     recall: Option<Span>,
 }
 
-/// A session with unanswered requests.
-#[derive(Default)]
-struct Debtor {
-    unanswered: Unanswered,
-    /// What each request is about, by its number.
-    requests: BTreeMap<u64, (Cached, Instant)>,
-}
-
 /// See the module.
 #[derive(Default)]
-pub(super) struct Debts {
+pub(crate) struct Debts {
     /// By subject and session.
     owed: HashMap<Cached, BTreeMap<u64, Debt>>,
-    debtors: HashMap<u64, Debtor>,
-    requests: u64,
+    pub(crate) requests: Requests,
+    last_number: u64,
 }
 
 impl Debts {
@@ -86,38 +76,36 @@ impl Debts {
         by: u64,
         now: Instant,
     ) -> Span {
-        self.requests += 1;
+        self.last_number += 1;
+        let number = self.last_number;
         let (Cached::Names(ino) | Cached::Permissions(ino) | Cached::Lease(ino)) = cached;
         let is_lease = cached == Cached::Lease(ino);
-        let (number, cause) = match cached {
-            Cached::Lease(_) if session == by => (FIRST_LEASE + self.requests, Cause::OwnChange),
-            Cached::Lease(_) => (FIRST_LEASE + self.requests, Cause::Change),
-            _ => (self.requests, Cause::Confirmation(self.requests)),
+        let (request, cause) = match cached {
+            Cached::Lease(_) if session == by => (Request::Lease(number), Cause::OwnChange),
+            Cached::Lease(_) => (Request::Lease(number), Cause::Change),
+            _ => (Request::Confirm(number), Cause::Confirmation(number)),
         };
-        let request = v1::Invalidation {
+        let message = v1::Invalidation {
             ino,
             recalls_read_lease: is_lease,
             confirm: if is_lease { 0 } else { number },
             attr: cached == Cached::Permissions(ino),
             ..Default::default()
         };
-        sessions.send(session, Outgoing::Invalidation(request));
+        sessions.send(session, Outgoing::Invalidation(message));
         let expires = sessions.get(session).and_then(|it| it.caches_expire());
         let expires = expires.unwrap_or(now);
-        let debtor = self.debtors.entry(session).or_default();
-        debtor.requests.insert(number, (cached, expires));
-        debtor.unanswered.send_if_modified(|it| {
-            it.insert(number);
-            // Nobody waits for more recalls.
-            false
-        });
+        let about = Some((cached, expires));
+        let unanswered = self
+            .requests
+            .enter(session, request, |it| it.cached = about);
         let span = Span {
             session,
             cause,
-            first: number,
-            last: number,
+            first: request,
+            last: request,
             expires,
-            unanswered: debtor.unanswered.clone(),
+            unanswered: unanswered.clone(),
         };
         let (until, recall) = (None, None);
         let debts = self.owed.entry(cached).or_default();
@@ -166,23 +154,27 @@ impl Debts {
         debts.filter_map(|(_, debt)| debt.recall.as_ref())
     }
 
-    /// The number of the request that `session` has to answer for `cached`.
-    pub(super) fn request(&self, session: u64, cached: Cached) -> Option<u64> {
+    /// The request that `session` has to answer for `cached`.
+    pub(super) fn request(&self, session: u64, cached: Cached) -> Option<Request> {
         Some(self.owed.get(&cached)?.get(&session)?.recall.as_ref()?.last)
     }
 
     /// The recalls of all leases.
     pub(super) fn all_leases(&self, now: Instant) -> Barrier {
         let mut barrier = Barrier::default();
-        for (&session, debtor) in &self.debtors {
-            let latest = debtor.requests.range(FIRST_LEASE..).next_back();
-            let all = latest.map(|(&last, &(_, expires))| Span {
+        for (&session, unanswered) in &self.requests.0 {
+            let latest = unanswered
+                .borrow()
+                .range(LEASES)
+                .next_back()
+                .and_then(|(last, it)| Some((*last, it.cached?.1)));
+            let all = latest.map(|(last, expires)| Span {
                 session,
                 cause: Cause::Change,
-                first: FIRST_LEASE,
+                first: Request::Lease(0),
                 last,
                 expires,
-                unanswered: debtor.unanswered.clone(),
+                unanswered: unanswered.clone(),
             });
             barrier.add(&all, now);
         }
@@ -190,15 +182,12 @@ impl Debts {
     }
 
     /// Takes the answer to a request. It settles no invalidation that came after the request.
-    pub(super) fn answered(&mut self, session: u64, number: u64) {
-        let Some(debtor) = self.debtors.get_mut(&session) else {
-            return;
-        };
-        let Some((cached, _)) = debtor.requests.remove(&number) else {
-            return;
-        };
-        debtor.unanswered.send_if_modified(|it| it.remove(&number));
-        if self.request(session, cached) == Some(number)
+    pub(super) fn answered(&mut self, session: u64, request: Request) {
+        let unanswered = self.requests.0.get(&session);
+        let about = unanswered.and_then(|it| it.borrow().get(&request)?.cached);
+        self.requests.end(session, request);
+        if let Some((cached, _)) = about
+            && self.request(session, cached) == Some(request)
             && let Some(debts) = self.owed.get_mut(&cached)
         {
             debts.remove(&session);
@@ -212,16 +201,19 @@ impl Debts {
     /// return. Confirmations that were requested will not come, so their waiters wait for expiry.
     pub(super) fn forget(&mut self, session: u64) -> Vec<u64> {
         let mut freed = Vec::new();
-        let requests = self.debtors.get(&session).map(|it| it.requests.clone());
-        for (number, (cached, _)) in requests.unwrap_or_default() {
+        let requests = self.requests.0.get(&session).map(|all| {
+            let all = all.borrow();
+            Vec::from_iter(all.iter().filter_map(|(key, it)| Some((*key, it.cached?))))
+        });
+        for (request, (cached, _)) in requests.unwrap_or_default() {
             if let Cached::Lease(ino) = cached {
-                self.answered(session, number);
+                self.answered(session, request);
                 freed.push(ino);
             } else if let Some(debts) = self.owed.get_mut(&cached) {
                 debts.entry(session).and_modify(|debt| debt.recall = None);
             }
         }
-        self.debtors.remove(&session);
+        self.requests.abandon_caches(session);
         freed
     }
 
@@ -231,15 +223,6 @@ impl Debts {
             debts.retain(|_, debt| debt.until.is_none_or(|until| now < until));
             !debts.is_empty()
         });
-        self.debtors.retain(|_, debtor| {
-            while let Some((&number, &(_, expires))) = debtor.requests.first_key_value()
-                && number < FIRST_LEASE
-                && expires <= now
-            {
-                debtor.requests.remove(&number);
-                debtor.unanswered.send_if_modified(|it| it.remove(&number));
-            }
-            !debtor.requests.is_empty()
-        });
+        self.requests.prune(now);
     }
 }

@@ -1,32 +1,20 @@
 //! Attribute queries: the leader asks a delegation holder for the size and mtime of a file, so
 //! that `stat` on another host does not have to wait for the bucket. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, AttrFlag, Grant};
-use tokio::sync::oneshot;
 
 use super::Returned;
+use crate::grants::requests::{Request, Requests};
+use crate::soft::sessions::Sessions;
 
-/// The queries about one delegation. At most one is in flight, however many readers wait.
-#[derive(Default)]
-struct Queried {
-    in_flight: Option<u64>,
-    waiters: Vec<oneshot::Sender<()>>,
-    latest: Option<(v1::Unflushed, Position)>,
-}
-
-/// The queries of one volume.
+/// The queries of one volume. At most one is in flight for a delegation, however many readers wait.
 #[derive(Default)]
 pub(crate) struct Queries {
     last_number: u64,
-    /// By session, inode and grant.
-    queried: BTreeMap<(u64, u64, u64), Queried>,
-}
-
-fn key(hold: Grant) -> (u64, u64, u64) {
-    (hold.session, hold.ino, hold.number)
+    pub(super) latest: HashMap<Grant, (v1::Unflushed, Position)>,
 }
 
 impl Queries {
@@ -42,67 +30,43 @@ impl Queries {
         hold: Grant,
         since: u64,
     ) -> Option<(v1::Unflushed, Position)> {
-        let (report, arrived) = self.queried.get(&key(hold))?.latest?;
+        let (report, arrived) = *self.latest.get(&hold)?;
         (report.query?.number >= since).then_some((report, arrived))
     }
 
-    /// Waits for the next report or the end of the delegation. Also returns the query to send,
-    /// unless one is in flight.
-    pub(crate) fn wait(&mut self, hold: Grant) -> (Returned, Option<v1::AttrQuery>) {
-        let (waiter, woken) = oneshot::channel();
-        let queried = self.queried.entry(key(hold)).or_default();
-        queried.waiters.retain(|waiter| !waiter.is_closed());
-        queried.waiters.push(waiter);
-        let query = queried.in_flight.is_none().then(|| {
-            self.last_number += 1;
-            queried.in_flight = Some(self.last_number);
-            v1::AttrQuery {
-                ino: hold.ino,
-                grant: hold.number,
-                number: self.last_number,
-            }
-        });
-        (woken, query)
+    /// Waits for the next report or the end of the delegation.
+    pub(crate) fn wait(
+        &mut self,
+        requests: &mut Requests,
+        sessions: &Sessions,
+        hold: Grant,
+    ) -> Returned {
+        let request = Request::Report(hold.ino, hold.number);
+        let in_flight = requests.number(hold.session, request);
+        let number = in_flight.unwrap_or(self.next_number());
+        self.last_number = self.last_number.max(number);
+        requests.ask(sessions, hold.session, request, number)
     }
 
     /// Accepts a report and wakes its waiters. Reports that nobody asked for are ignored.
-    pub(crate) fn reported(&mut self, session: u64, report: v1::Unflushed, at: Position) {
-        let v1::AttrQuery { ino, grant, number } = report.query.unwrap_or_default();
-        if let Some(queried) = self.queried.get_mut(&(session, ino, grant))
-            && queried.in_flight == Some(number)
-        {
-            *queried = Queried {
-                latest: Some((report, at)),
-                ..Queried::default()
+    pub(crate) fn reported(
+        &mut self,
+        requests: &mut Requests,
+        session: u64,
+        report: v1::Unflushed,
+        at: Position,
+    ) {
+        let query = report.query.unwrap_or_default();
+        let (ino, number) = (query.ino, query.grant);
+        if requests.number(session, Request::Report(ino, number)) == Some(query.number) {
+            requests.end(session, Request::Report(ino, number));
+            let hold = Grant {
+                ino,
+                session,
+                number,
             };
+            self.latest.insert(hold, (report, at));
         }
-    }
-
-    fn of(&self, session: u64) -> impl Iterator<Item = (&(u64, u64, u64), &Queried)> {
-        let all = (session, 0, 0)..=(session, u64::MAX, u64::MAX);
-        self.queried.range(all)
-    }
-
-    /// The queries to repeat on a session's new stream.
-    pub(crate) fn in_flight(&self, session: u64) -> impl Iterator<Item = v1::AttrQuery> {
-        self.of(session).filter_map(|(&(_, ino, grant), queried)| {
-            let number = queried.in_flight?;
-            Some(v1::AttrQuery { ino, grant, number })
-        })
-    }
-
-    pub(super) fn is_waited_for(&self, session: u64) -> bool {
-        let mut waiters = self.of(session).flat_map(|(_, queried)| &queried.waiters);
-        waiters.any(|waiter| !waiter.is_closed())
-    }
-
-    /// The delegation has ended. Returns whether it had been queried.
-    pub(super) fn end(&mut self, hold: Grant) -> bool {
-        self.queried.remove(&key(hold)).is_some()
-    }
-
-    pub(super) fn end_session(&mut self, session: u64) {
-        self.queried.retain(|(holder, ..), _| *holder != session);
     }
 }
 
@@ -131,17 +95,24 @@ mod tests {
         };
         let mut queries = Queries::default();
         let early = queries.next_number();
-        let (_first, query) = queries.wait(hold);
+        let (mut requests, sessions) = (Requests::default(), Sessions::default());
+        let _first = queries.wait(&mut requests, &sessions, hold);
         let late = queries.next_number();
-        assert_eq!(queries.wait(hold).1, None);
+        let _second = queries.wait(&mut requests, &sessions, hold);
+        assert_eq!(queries.next_number(), late);
+        let query = Some(v1::AttrQuery {
+            ino: 7,
+            grant: 3,
+            number: early,
+        });
         let report = v1::Unflushed {
             query,
             ..Default::default()
         };
-        queries.reported(2, report, Position::START);
-        assert!(queries.is_waited_for(1), "only the holder can report");
-        queries.reported(1, report, Position::START);
-        assert!(!queries.is_waited_for(1));
+        queries.reported(&mut requests, 2, report, Position::START);
+        assert!(requests.is_waited_for(1), "only the holder can report");
+        queries.reported(&mut requests, 1, report, Position::START);
+        assert!(!requests.is_waited_for(1));
         assert_eq!(
             queries.report_since(hold, early),
             Some((report, Position::START))

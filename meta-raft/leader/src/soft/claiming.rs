@@ -101,7 +101,7 @@ impl Soft {
         if !self.has_claims() {
             return;
         }
-        for (ino, session) in self.locks.iter() {
+        for (ino, session) in self.locks.table.iter() {
             self.claims.claim(session, ino, now);
         }
         // A healthy client is heard several times in one lease.
@@ -122,7 +122,7 @@ impl Soft {
             }
             if self.stops == 0 {
                 self.claims.release_flush(id, now);
-            } else if known.storing.has_flushed(self.stop_call) {
+            } else if known.has_flushed(self.stop_call) {
                 self.claims.record_flush(id, now);
             }
             let kept_for = if silence < lapse {
@@ -144,7 +144,7 @@ impl Soft {
                     session,
                     number,
                 }));
-            } else if self.recalls.asked_of(session).next().is_none() {
+            } else if !self.grants.debts.requests.owes_delegation(session) {
                 self.claims.finish_indexing(session);
             }
         }

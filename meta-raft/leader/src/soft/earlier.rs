@@ -6,13 +6,8 @@ use std::time::{Duration, Instant};
 use heliofs_proto::v1::{self, Grant, change::Op as Change, command::Op};
 
 use super::Soft;
-use crate::recalls::Returned;
-
-/// Such a lease, until it is returned.
-pub(super) struct Lease {
-    pub hold: Grant,
-    is_directory: bool,
-}
+use crate::grants::requests::send;
+use crate::recalls::{Lease, Returned};
 
 impl Soft {
     /// A session says which leases it has not returned: it is asked to. Until then others wait, unless it is `late` for its directories:
@@ -25,50 +20,32 @@ impl Soft {
                 session,
                 number: lease.grant,
             };
-            if !(is_directory && late || self.earlier.contains_key(&hold.ino)) {
-                self.earlier.insert(hold.ino, Lease { hold, is_directory });
-                self.recalls.ask(hold);
+            if !(is_directory && late || self.recalls.earlier.contains_key(&hold.ino)) {
+                self.recalls
+                    .earlier
+                    .insert(hold.ino, Lease { hold, is_directory });
+                drop(self.ask(hold));
+            } else {
+                send(&self.sessions, session, hold.into(), 0);
             }
-            self.send_recall(hold);
         }
     }
 
     /// Whether an inode is leased so.
     pub fn has_earlier_lease(&self, ino: u64) -> bool {
-        self.earlier.contains_key(&ino)
+        self.recalls.earlier.contains_key(&ino)
     }
 
     /// What `by` has to wait for of such leases, for these inodes.
     pub fn wait_for_earlier(&mut self, by: u64, inos: impl FnOnce() -> Vec<u64>) -> Vec<Returned> {
-        if self.earlier.is_empty() {
+        if self.recalls.earlier.is_empty() {
             return Vec::new();
         }
         let wait = |ino| {
-            let hold = self.earlier.get(&ino)?.hold;
+            let hold = self.recalls.earlier.get(&ino)?.hold;
             (hold.session != by).then(|| self.ask(hold))
         };
         inos().into_iter().filter_map(wait).collect()
-    }
-
-    pub(super) fn return_earlier(&mut self, session: u64, ino: u64) {
-        let lease = self.earlier.get(&ino).map(|lease| lease.hold);
-        if let Some(hold) = lease.filter(|hold| hold.session == session) {
-            self.earlier.remove(&ino);
-            self.recalls.answered(hold);
-        }
-    }
-
-    pub(super) fn forget_earlier(&mut self, session: u64) {
-        let own = |_: &u64, lease: &mut Lease| lease.hold.session == session;
-        for (_, lease) in self.earlier.extract_if(own) {
-            self.recalls.answered(lease.hold);
-        }
-    }
-
-    fn has_directories(&self, session: u64) -> bool {
-        self.earlier
-            .values()
-            .any(|it| it.is_directory && it.hold.session == session)
     }
 
     /// Whether others may have been let into the directories that such a session comes back with at `now`. `missed`: there may have
@@ -76,7 +53,7 @@ impl Soft {
     pub fn comes_late(&self, session: u64, missed: bool, lease: Duration, now: Instant) -> bool {
         match self.grace.is_awaited(session) {
             true => missed || self.caches_until(lease, now).is_none(),
-            false => !self.has_directories(session),
+            false => !self.recalls.has_earlier_directories(session),
         }
     }
 
@@ -87,7 +64,7 @@ impl Soft {
         };
         let known = self.sessions.get(command.session);
         known.is_some_and(|known| known.facts.lacks_versions)
-            && !self.has_directories(command.session)
+            && !self.recalls.has_earlier_directories(command.session)
             && batch.changes.iter().any(takes_away)
     }
 }

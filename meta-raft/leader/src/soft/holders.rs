@@ -25,7 +25,12 @@ impl Soft {
         // The least inodes only: a volume may have millions open, and nobody is served meanwhile.
         let mut page: BTreeSet<(u64, u64)> = BTreeSet::new();
         let mut more = false;
-        for held in self.opens.iter().chain(self.locks.iter()).filter(wanted) {
+        for held in self
+            .opens
+            .iter()
+            .chain(self.locks.table.iter())
+            .filter(wanted)
+        {
             if page.len() < LISTED_MAX {
                 page.insert(held);
             } else if page.last().is_some_and(|last| held > *last) {
@@ -52,7 +57,7 @@ impl Soft {
                 answer.more = true;
                 break;
             }
-            let locks = self.locks.of(session, ino);
+            let locks = self.locks.table.of(session, ino);
             listed += 1 + locks.len();
             last = ino;
             answer.files.push(v1::OpenFile {
@@ -87,7 +92,7 @@ mod tests {
         soft.opens.open(2, 9).unwrap();
         for session in [1, 2] {
             let lock = waiting(flock(session, LockKind::Write));
-            let _ = soft.locks.request(ticket(session, 5), &lock);
+            let _ = soft.locks.table.request(ticket(session, 5), &lock);
         }
         let ask = v1::ListOpensRequest {
             ino: INO,

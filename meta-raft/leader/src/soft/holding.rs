@@ -7,8 +7,8 @@ use heliofs_proto::limits::LEASE_WAIT;
 use heliofs_proto::v1::{self, FileKind, Grant, change::Op as Change, command::Op};
 
 use super::{Session, Soft};
+use crate::grants::requests::{Request, send};
 use crate::interest::StreamId;
-use crate::outbox::Outgoing;
 use crate::recalls::{Returned, at_once};
 
 /// Nobody else has asked about a directory for so long before it is held: whoever works there would only recall it.
@@ -19,12 +19,6 @@ pub(super) const ALONE_FOR: Duration = Duration::from_secs(5);
 pub(super) const STANDSTILL: Duration = Duration::from_secs(10);
 
 impl Soft {
-    fn send_query(&self, session: u64, query: v1::AttrQuery) {
-        if let Some(outbox) = self.sessions.outbox(session) {
-            outbox.query(query);
-        }
-    }
-
     /// Whether the session is granted holds of this kind of inode now.
     fn delegates(&self, session: u64, kind: FileKind) -> bool {
         let Some(known) = self.sessions.get(session).filter(|it| !it.ending) else {
@@ -123,7 +117,7 @@ impl Soft {
     /// Whether another session than `by` may hold anything.
     pub fn has_other_holders(&self, by: u64) -> bool {
         self.has_holders() && self.sessions.other_holders(by).next().is_some()
-            || !self.earlier.is_empty()
+            || !self.recalls.earlier.is_empty()
     }
 
     /// Recalls a hold that the records name as of `at`. `None`: it is over, and they show all that was answered under it. Otherwise wait,
@@ -152,11 +146,14 @@ impl Soft {
         if !self.knows(hold.session) || self.recalls.meet(hold).is_some() {
             return self.recall(hold, at);
         }
-        let (woken, query) = self.recalls.queries.wait(hold);
-        if let Some(query) = query {
-            self.send_query(hold.session, query);
-        }
-        Some(woken)
+        let requests = &mut self.grants.debts.requests;
+        Some(self.recalls.queries.wait(requests, &self.sessions, hold))
+    }
+
+    /// The holder responds to [`Soft::query_attr`].
+    pub(crate) fn attr_reported(&mut self, session: u64, report: v1::Unflushed) {
+        let (queries, requests) = (&mut self.recalls.queries, &mut self.grants.debts.requests);
+        queries.reported(requests, session, report, self.seen);
     }
 
     /// Whether the session can have a delegation for data that it has already acknowledged.
@@ -167,18 +164,8 @@ impl Soft {
 
     /// Waits for a hold; its session is asked once, however many wait.
     pub(super) fn ask(&mut self, hold: Grant) -> Returned {
-        let (returned, is_first) = self.recalls.ask(hold);
-        if is_first {
-            self.send_recall(hold);
-        }
-        returned
-    }
-
-    /// One that is away is asked when it is back.
-    pub(super) fn send_recall(&self, hold: Grant) {
-        let (ino, grant) = (hold.ino, hold.number);
-        let recall = Outgoing::Recall(v1::WriteLease { ino, grant });
-        self.sessions.send(hold.session, recall);
+        let requests = &mut self.grants.debts.requests;
+        requests.ask(&self.sessions, hold.session, hold.into(), 0)
     }
 
     /// Recalls `all` from the other sessions: [`ALL_DIRECTORIES`] or [`ALL_HOLDS`].
@@ -206,7 +193,7 @@ impl Soft {
             session,
             number,
         }));
-        let earlier = self.earlier.values().map(|lease| lease.hold);
+        let earlier = self.recalls.earlier.values().map(|lease| lease.hold);
         holds.extend(earlier.filter(|hold| hold.session != by));
         holds
             .into_iter()
@@ -222,24 +209,12 @@ impl Soft {
             number: lease.grant,
         };
         let may_hold = self.sessions.get(session).is_some_and(Session::may_hold);
-        self.return_earlier(session, hold.ino);
+        let (has_holders, requests) = (self.has_holders(), &mut self.grants.debts.requests);
+        self.recalls.return_earlier(requests, session, hold.ino);
         if [ALL_DIRECTORIES, ALL_HOLDS].contains(&hold.ino) {
-            self.recalls.answered(hold);
-        } else if self.has_holders() && (may_hold || self.recalls.answered(hold)) {
-            self.recalls.give_back(hold, self.seen.seq);
-        }
-    }
-
-    /// A session is back, and hears again what it is to return.
-    pub(super) fn recall_again(&mut self, session: u64) {
-        if !self.sessions.get(session).is_some_and(Session::may_hold) {
-            self.recalls.end_session(session);
-        }
-        for hold in self.recalls.asked_of(session) {
-            self.send_recall(hold);
-        }
-        for query in self.recalls.queries.in_flight(session) {
-            self.send_query(session, query);
+            self.recalls.answered(requests, hold);
+        } else if has_holders && (may_hold || self.recalls.answered(requests, hold)) {
+            self.recalls.give_back(requests, hold, self.seen.seq);
         }
     }
 
@@ -251,7 +226,7 @@ impl Soft {
         };
         let sessions = self.sessions.iter();
         let overdue = sessions.filter(|(id, known)| {
-            !known.ending && silent(known) && self.recalls.is_waited_for(**id)
+            !known.ending && silent(known) && self.grants.debts.requests.is_waited_for(**id)
         });
         overdue.map(|(id, _)| *id).collect()
     }
@@ -260,19 +235,18 @@ impl Soft {
     /// goes on, with its locks and open files; what it has answered and not sent is late: it says what it builds on, and the core
     /// refuses it over anything else.
     pub fn pass_over(&mut self, session: u64) {
-        self.forget_earlier(session);
-        if !self.has_holders() || !self.knows(session) {
-            return self.recalls.end_session(session);
+        let may_hold = self.has_holders() && self.knows(session);
+        let requests = &mut self.grants.debts.requests;
+        self.recalls.forget_earlier(requests, session);
+        if !may_hold {
+            return self.recalls.end_session(requests, session);
         }
-        self.recalls.pass_over(session, self.seen.seq);
+        self.recalls.pass_over(requests, session, self.seen.seq);
         self.grace.pass_over(session);
         self.survey.forget_new();
         let number = self.begin_call(0);
-        self.send_recall(Grant {
-            ino: ALL_HOLDS,
-            session,
-            number,
-        });
+        let all = Request::Return(ALL_HOLDS, number);
+        send(&self.sessions, session, all, 0);
     }
 
     /// Recalls all directories, and grants no more. Does nothing the second time.

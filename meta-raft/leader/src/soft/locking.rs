@@ -4,26 +4,67 @@ use std::time::Instant;
 
 use heliofs_proto::v1::{self, FsError, LockKind};
 
-use super::{Deferred, LOCK_WAITS_MAX, Soft};
-use crate::locks::{Owner, Ticket, Verdict};
+use super::{Sessions, Soft};
+use crate::claims::Claims;
+use crate::grace::Grace;
+use crate::locks::{LockTable, Owner, Ticket, Verdict};
 use crate::outbox::Outgoing;
 use crate::reads;
 
+/// Lock requests of one session that wait; above it, they are refused.
+const LOCK_WAITS_MAX: usize = 4096;
+
+/// A lock request that waits for its claim, or for sessions that may have the lock.
+struct Deferred {
+    ticket: Ticket,
+    lock: v1::Lock,
+    test: bool,
+}
+
+/// The locks of one volume, and the requests that cannot be decided yet.
+#[derive(Default)]
+pub(super) struct Locks {
+    pub table: LockTable,
+    deferred: Vec<Deferred>,
+}
+
+/// What a decision depends on, and where its response goes.
+pub(super) struct Context<'a> {
+    sessions: &'a mut Sessions,
+    claims: &'a mut Claims,
+    has_claims: bool,
+    grace: &'a Grace,
+    position: Option<v1::Position>,
+}
+
 impl Soft {
+    pub(super) fn locking(&mut self) -> (&mut Locks, Context<'_>) {
+        let cx = Context {
+            has_claims: self.has_claims(),
+            position: (!self.mirror).then(|| self.seen.into()),
+            sessions: &mut self.sessions,
+            claims: &mut self.claims,
+            grace: &self.grace,
+        };
+        (&mut self.locks, cx)
+    }
+
     /// Places, queues, defers or refuses a lock. `None`: the answer comes later.
     pub fn lock(&mut self, ticket: Ticket, lock: &v1::Lock, now: Instant) -> Option<v1::Response> {
-        if self.may_decide(ticket.session, lock, false, now) {
-            return self.decide_lock(ticket, lock);
+        let (locks, mut cx) = self.locking();
+        if locks.may_decide(&mut cx, ticket.session, lock, false, now) {
+            return locks.decide_lock(&mut cx, ticket, lock);
         }
-        self.defer(ticket, lock, false)
+        locks.defer(&mut cx, ticket, lock, false)
     }
 
     /// Which lock is in the way. `None`: the answer comes later.
     pub fn test(&mut self, ticket: Ticket, lock: &v1::Lock, now: Instant) -> Option<v1::Response> {
-        if self.may_decide(ticket.session, lock, true, now) {
-            return Some(self.test_lock(ticket, lock));
+        let (locks, mut cx) = self.locking();
+        if locks.may_decide(&mut cx, ticket.session, lock, true, now) {
+            return Some(cx.lock_answer(ticket, locks.table.test(ticket.session, lock)));
         }
-        self.defer(ticket, lock, true)
+        locks.defer(&mut cx, ticket, lock, true)
     }
 
     /// Drops an owner's locks on an inode.
@@ -32,44 +73,73 @@ impl Soft {
             session,
             owner: release.owner,
         };
-        let granted = self.locks.release_owner(release.ino, holder, release.flock);
-        self.granted(granted);
+        let (locks, mut cx) = self.locking();
+        cx.granted(
+            locks
+                .table
+                .release_owner(release.ino, holder, release.flock),
+        );
     }
 
     /// Gives up a waiting lock request; it is answered with `INTERRUPTED`. Nothing happens when it does not wait.
     pub fn cancel(&mut self, ticket: Ticket) {
-        let before = self.deferred.len();
-        self.deferred.retain(|deferred| deferred.ticket != ticket);
-        if self.deferred.len() < before || self.locks.cancel(ticket) {
-            self.end_wait(ticket, lock_refusal(ticket, FsError::Interrupted));
+        let (locks, mut cx) = self.locking();
+        let before = locks.deferred.len();
+        locks.deferred.retain(|deferred| deferred.ticket != ticket);
+        if locks.deferred.len() < before || locks.table.cancel(ticket) {
+            cx.end_wait(ticket, lock_refusal(ticket, FsError::Interrupted));
         }
-    }
-
-    /// A request waits while an absent session may have a lock on its inode. One that may be granted
-    /// also waits for its claim, which tells the next leader the same of this session.
-    fn may_decide(&mut self, session: u64, lock: &v1::Lock, test: bool, now: Instant) -> bool {
-        if !test && lock.kind == LockKind::Unlock as i32 {
-            return true;
-        }
-        if !self.grace.is_over(now) && self.claims.is_in_doubt(lock.ino) {
-            return false;
-        }
-        test || !self.has_claims()
-            || !lock.wait && self.locks.test(session, lock).is_some()
-            || self.claims.claim(session, lock.ino, now)
     }
 
     /// Goes on with the requests that waited for these claims.
     pub(crate) fn notes_committed(&mut self, notes: &[v1::SessionNote], now: Instant) {
         self.claims.committed(notes, now);
-        self.decide_deferred(now);
+        let (locks, mut cx) = self.locking();
+        locks.decide_deferred(&mut cx, now);
+    }
+}
+
+impl Locks {
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
-    fn defer(&mut self, ticket: Ticket, lock: &v1::Lock, test: bool) -> Option<v1::Response> {
-        if self.too_many_waits(ticket.session) {
+    pub(super) fn forget_deferred(&mut self, session: u64) {
+        self.deferred.retain(|it| it.ticket.session != session);
+    }
+
+    /// A request waits while an absent session may have a lock on its inode. One that may be granted
+    /// also waits for its claim, which tells the next leader the same of this session.
+    fn may_decide(
+        &self,
+        cx: &mut Context<'_>,
+        session: u64,
+        lock: &v1::Lock,
+        test: bool,
+        now: Instant,
+    ) -> bool {
+        if !test && lock.kind == LockKind::Unlock as i32 {
+            return true;
+        }
+        if !cx.grace.is_over(now) && cx.claims.is_in_doubt(lock.ino) {
+            return false;
+        }
+        test || !cx.has_claims
+            || !lock.wait && self.table.test(session, lock).is_some()
+            || cx.claims.claim(session, lock.ino, now)
+    }
+
+    fn defer(
+        &mut self,
+        cx: &mut Context<'_>,
+        ticket: Ticket,
+        lock: &v1::Lock,
+        test: bool,
+    ) -> Option<v1::Response> {
+        if cx.too_many_waits(ticket.session) {
             return Some(lock_refusal(ticket, FsError::NoSpace));
         }
-        self.waits(ticket.session, 1);
+        cx.waits(ticket.session, 1);
         self.deferred.push(Deferred {
             ticket,
             lock: *lock,
@@ -78,35 +148,40 @@ impl Soft {
         None
     }
 
-    pub(super) fn decide_deferred(&mut self, now: Instant) {
+    pub(super) fn decide_deferred(&mut self, cx: &mut Context<'_>, now: Instant) {
         for Deferred { ticket, lock, test } in std::mem::take(&mut self.deferred) {
-            if !self.may_decide(ticket.session, &lock, test, now) {
+            if !self.may_decide(cx, ticket.session, &lock, test, now) {
                 self.deferred.push(Deferred { ticket, lock, test });
                 continue;
             }
             // If it waits on, for a lock, it is counted anew.
-            self.waits(ticket.session, -1);
+            cx.waits(ticket.session, -1);
             let response = match test {
-                true => Some(self.test_lock(ticket, &lock)),
-                false => self.decide_lock(ticket, &lock),
+                true => Some(cx.lock_answer(ticket, self.table.test(ticket.session, &lock))),
+                false => self.decide_lock(cx, ticket, &lock),
             };
             if let Some(response) = response {
-                self.sessions
+                cx.sessions
                     .send(ticket.session, Outgoing::Response(response));
             }
         }
     }
 
-    fn decide_lock(&mut self, ticket: Ticket, lock: &v1::Lock) -> Option<v1::Response> {
-        if lock.wait && self.too_many_waits(ticket.session) {
+    fn decide_lock(
+        &mut self,
+        cx: &mut Context<'_>,
+        ticket: Ticket,
+        lock: &v1::Lock,
+    ) -> Option<v1::Response> {
+        if lock.wait && cx.too_many_waits(ticket.session) {
             return Some(lock_refusal(ticket, FsError::NoSpace));
         }
-        let (verdict, granted) = self.locks.request(ticket, lock);
-        self.granted(granted);
+        let (verdict, granted) = self.table.request(ticket, lock);
+        cx.granted(granted);
         match verdict {
-            Verdict::Granted => Some(self.lock_answer(ticket, None)),
+            Verdict::Granted => Some(cx.lock_answer(ticket, None)),
             Verdict::Waits => {
-                self.waits(ticket.session, 1);
+                cx.waits(ticket.session, 1);
                 None
             }
             Verdict::Conflict(_) => Some(lock_refusal(ticket, FsError::WouldBlock)),
@@ -116,11 +191,9 @@ impl Soft {
             Verdict::TooMany => Some(lock_refusal(ticket, FsError::NoSpace)),
         }
     }
+}
 
-    fn test_lock(&self, ticket: Ticket, lock: &v1::Lock) -> v1::Response {
-        self.lock_answer(ticket, self.locks.test(ticket.session, lock))
-    }
-
+impl Context<'_> {
     fn too_many_waits(&self, session: u64) -> bool {
         self.sessions
             .get(session)
@@ -150,7 +223,7 @@ impl Soft {
     fn lock_answer(&self, ticket: Ticket, conflict: Option<v1::Lock>) -> v1::Response {
         v1::Response {
             id: ticket.request,
-            position: (!self.mirror).then(|| self.seen.into()),
+            position: self.position,
             ..reads::carrying(v1::response::Body::Lock(v1::LockReply { conflict }))
         }
     }

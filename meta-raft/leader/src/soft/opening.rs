@@ -30,7 +30,8 @@ impl Soft {
         if self.opens.number(session, ino) > last {
             return Wake::default();
         }
-        self.return_earlier(session, ino);
+        let requests = &mut self.grants.debts.requests;
+        self.recalls.return_earlier(requests, session, ino);
         if self.opens.release(session, ino, last) {
             self.freed(&[ino])
         } else {
@@ -47,7 +48,7 @@ impl Soft {
     /// At most `max` orphans that nobody holds; from now on nobody can open them. Fewer than `max`: those are all that are
     /// known, but see [`Soft::orphan_search`].
     pub fn begin_reaps(&mut self, max: usize, now: Instant) -> Vec<u64> {
-        let (mut free, knows_all) = (BTreeSet::new(), self.knows_all_opens(now));
+        let (mut free, knows_all) = (BTreeSet::new(), self.grace.may_reap(now));
         self.survey.is_restricting = !knows_all;
         while free.len() < max {
             let cleared = self.survey.cleared.pop_first();
@@ -55,7 +56,7 @@ impl Soft {
                 break;
             };
             // A reader says whether it has the file open when it returns its lease.
-            self.recall_read_leases(ino, now);
+            self.grants.recall(ino, self.sessions.post(self.seen, now));
             if !self.grants.is_recalled(ino) && self.opens.begin_reap(ino) {
                 self.orphans.remove(ino);
                 free.insert(ino);
@@ -91,17 +92,7 @@ impl Soft {
 
     /// Nothing may be reaped yet; [`Soft::look`] tells when.
     pub fn rests(&self, now: Instant) -> bool {
-        !self.knows_all_opens(now) && self.survey.cleared.is_empty()
-    }
-
-    /// When the sessions that have come back will have reported their open files.
-    pub(crate) fn rests_until(&self) -> Instant {
-        self.grace.rests_until()
-    }
-
-    /// Whether every session has reported what it has open.
-    pub(crate) fn knows_all_opens(&self, now: Instant) -> bool {
-        self.grace.may_reap(now)
+        !self.grace.may_reap(now) && self.survey.cleared.is_empty()
     }
 
     /// Begins a survey of the orphans from `before` this time, unless reports may be on their way.

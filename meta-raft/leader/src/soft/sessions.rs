@@ -7,7 +7,6 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 
 use super::ClientFacts;
-use super::storing::Storing;
 use crate::grants::Post;
 use crate::interest::StreamId;
 use crate::outbox::{Outbox, Outgoing};
@@ -34,7 +33,8 @@ pub(crate) struct Session {
     /// Its latest report.
     pub(super) activity: Option<v1::ClientActivity>,
     pub(super) lock_waits: usize,
-    pub(super) storing: Storing,
+    /// Its latest response to a flush call on this stream.
+    pub(super) stored: v1::Stored,
 }
 
 impl Session {
@@ -52,7 +52,7 @@ impl Session {
             follows_promotion: false,
             activity: None,
             lock_waits: 0,
-            storing: Storing::default(),
+            stored: v1::Stored::default(),
         }
     }
 
@@ -98,7 +98,7 @@ impl Sessions {
         self.all.get_mut(&session)
     }
 
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&u64, &Session)> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&u64, &Session)> {
         self.all.iter()
     }
 
@@ -187,6 +187,24 @@ impl Sessions {
         self.holders.remove(&session);
         if let Some((stream, _)) = self.all.remove(&session).and_then(|it| it.stream) {
             self.by_stream.remove(&stream);
+        }
+    }
+
+    /// Keeps the session's report for operators.
+    pub(crate) fn note_activity(&mut self, session: u64, activity: v1::ClientActivity) {
+        if let Some(known) = self.get_mut(session) {
+            known.activity = Some(activity);
+        }
+    }
+
+    pub(crate) fn is_evicting(&self, session: u64) -> bool {
+        self.get(session).is_some_and(|it| it.evicted)
+    }
+
+    /// Notes what the session's hello says about following a promotion.
+    pub(crate) fn set_follows_promotion(&mut self, session: u64, follows: bool) {
+        if let Some(known) = self.get_mut(session) {
+            known.follows_promotion = follows;
         }
     }
 

@@ -7,23 +7,13 @@ use heliofs_proto::ids::ALL_HOLDS;
 use heliofs_proto::v1;
 
 use super::{Session, Soft};
-use crate::outbox::Outgoing;
-
-/// What a session was asked to store, and what it answered.
-#[derive(Default)]
-pub(super) struct Storing {
-    /// On its stream of now.
-    asked: u64,
-    answer: v1::Stored,
-}
-
-impl Storing {
-    pub(super) fn has_flushed(&self, call: u64) -> bool {
-        self.answer.call >= call.max(1) && self.answer.files == 0
-    }
-}
+use crate::grants::requests::Request;
 
 impl Session {
+    pub(super) fn has_flushed(&self, call: u64) -> bool {
+        self.stored.call >= call.max(1) && self.stored.files == 0
+    }
+
     fn may_hold_back(&self) -> bool {
         self.may_hold() || self.facts.lacks_versions
     }
@@ -66,27 +56,27 @@ impl Soft {
         now: Instant,
     ) -> Vec<(u64, v1::Unstored)> {
         let mut unstored = Vec::new();
-        for (id, known) in self.sessions.iter_mut() {
+        let requests = &mut self.grants.debts.requests;
+        for (id, known) in self.sessions.iter() {
             // A mount that fails after it has flushed costs nothing. A new stream is asked again.
-            if known.storing.has_flushed(call) || !known.may_hold_back() || !wanted(*id) {
+            if known.has_flushed(call) || !known.may_hold_back() || !wanted(*id) {
                 continue;
             }
-            let Some((_, outbox)) = &known.stream else {
+            if known.stream.is_none() {
                 let silent = known.silence(now).as_secs();
                 unstored.push((*id, known.unstored(0, format!("no contact for {silent} s"))));
                 continue;
-            };
+            }
             // What one of an earlier release has is known to be stored only as far as it has returned its leases.
             let must_return = self.stops > 0 || !known.facts.stores_when_asked;
-            if !must_return || self.recalls.asked_of(*id).next().is_none() {
+            if !must_return || !requests.owes_delegation(*id) {
                 if !known.facts.stores_when_asked {
                     continue;
                 }
-                if known.storing.asked < call {
-                    known.storing.asked = call;
-                    outbox.send(Outgoing::Store(call));
+                let answer = &known.stored;
+                if requests.number(*id, Request::Flush).unwrap_or(answer.call) < call {
+                    drop(requests.ask(&self.sessions, *id, Request::Flush, call));
                 }
-                let answer = &known.storing.answer;
                 if answer.call >= call {
                     if answer.files > 0 {
                         unstored.push((*id, known.unstored(answer.files, answer.why.clone())));
@@ -103,11 +93,16 @@ impl Soft {
 
     /// A mount has stored what it held back when it was asked, or can't.
     pub fn stored(&mut self, session: u64, answer: v1::Stored) {
+        let requests = &mut self.grants.debts.requests;
+        let asked = requests.number(session, Request::Flush);
+        if asked == Some(answer.call) {
+            requests.end(session, Request::Flush);
+        }
         // One of an earlier release may answer what the leader before has asked.
         if let Some(known) = self.sessions.get_mut(session)
-            && (known.storing.answer.call..=known.storing.asked).contains(&answer.call)
+            && (known.stored.call..=asked.unwrap_or(known.stored.call)).contains(&answer.call)
         {
-            known.storing.answer = answer;
+            known.stored = answer;
         }
     }
 

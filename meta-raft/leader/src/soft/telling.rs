@@ -8,7 +8,8 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FsError, command::Op};
 
 use super::covering::files_in;
-use super::{Makes, RECENT_MAX, Recent, Soft, Telling, Wake};
+use super::history::Recent;
+use super::{Makes, Soft, Telling, Wake};
 use crate::Pinned;
 use crate::grants::Post;
 use crate::interest::{Effects, StreamId, Told, What, everything};
@@ -24,8 +25,8 @@ impl Soft {
         self.seen = self.seen.max(position);
         self.tick(now);
         let by = self.sessions.stream_of(command.session);
-        let distant = self.recall_ahead(applied, now);
         let post = self.sessions.post(position, now);
+        let distant = self.grants.recall_ahead(applied, post);
         let effects = match &command.op {
             // Nothing has changed, but what others know may be outdated at any moment.
             Some(Op::Hold(hold)) if !self.mirror => {
@@ -36,7 +37,9 @@ impl Soft {
             }
             _ => {
                 let mut effects = Effects::of(&applied.touched);
-                if let Some(parent) = self.parent_to_show(applied, &effects) {
+                if !self.mirror
+                    && let Some(parent) = self.grants.parent_to_show(applied, &effects)
+                {
                     effects.carry(parent);
                 }
                 self.grants
@@ -44,16 +47,19 @@ impl Soft {
                 effects
             }
         };
-        self.outdate_read_leases(applied, &effects, now);
-        if self.recent.len() >= RECENT_MAX {
-            self.recent.pop_front();
+        let barrier = self.grants.outdate_read_leases(applied, &effects, post);
+        if !self.mirror {
+            self.grants.delay_reply(position.seq, barrier);
+        }
+        if matches!(&command.op, Some(Op::Relocate(it)) if !it.moves.is_empty()) {
+            self.history.relocated = position;
         }
         let holder = match &command.op {
             Some(Op::Hold(hold)) => self.sessions.stream_of(hold.session),
             Some(Op::Batch(_)) => by,
             _ => None,
         };
-        self.recent.push_back(Recent {
+        self.history.push(Recent {
             seq: position.seq,
             effects,
             holder,
@@ -92,12 +98,12 @@ impl Soft {
                 // The files that it made count as open.
                 for ino in Makes::of(command).made(reply) {
                     self.opens.pin(command.session, command.sequence, ino);
-                    if is_new && !self.knows_all_opens(now) {
+                    if is_new && !self.grace.may_reap(now) {
                         self.survey.created(ino);
                     }
                 }
             }
-            let unnamed = !repeated && self.track_unnamed(command, reply);
+            let unnamed = !repeated && self.orphans.track_unnamed(command, reply);
             for ino in &reply.orphans {
                 self.unlinked(*ino);
             }
@@ -167,35 +173,6 @@ impl Soft {
         self.survey.unlinked(ino);
     }
 
-    /// The directory of a create or an unlink, if a read of it would not have to wait now.
-    fn parent_to_show(&self, applied: &AppliedItem<'_>, effects: &Effects) -> Option<v1::Attr> {
-        let is_plain = matches!(applied.command.op, Some(Op::Create(_) | Op::Unlink(_)));
-        let is_repeated = applied.reply.position.map(Position::from) != Some(applied.position);
-        let may_wait = self.mirror || self.grants.may_block(effects.inos());
-        let parent = applied.reply.parent.filter(|parent| !parent.held);
-        parent.filter(|_| is_plain && !is_repeated && !may_wait)
-    }
-
-    /// Follows unnamed files from their creation to their link. Returns whether one was created.
-    fn track_unnamed(&mut self, command: &v1::Command, reply: &v1::Reply) -> bool {
-        match (&command.op, &reply.attr) {
-            (Some(Op::Create(_)), Some(attr)) if attr.nlink == 0 => {
-                self.orphans.add(attr.ino);
-                return true;
-            }
-            (Some(Op::Link(link)), _) => self.orphans.linked(link.ino),
-            (Some(Op::Batch(batch)), _) => {
-                for change in batch.changes.iter().take(reply.applied as usize) {
-                    if let Some(v1::change::Op::Link(link)) = &change.op {
-                        self.orphans.linked(link.ino);
-                    }
-                }
-            }
-            _ => {}
-        }
-        false
-    }
-
     /// Sends a command's reply on its stream: the files that it `makes` count as open from here on.
     pub fn answer(
         &mut self,
@@ -224,12 +201,6 @@ impl Soft {
         self.pin = Some(pin);
     }
 
-    /// Whether some effects after `position` are no longer known.
-    pub(super) fn has_forgotten(&self, position: Position) -> bool {
-        let oldest = self.recent.front();
-        self.seen > position && oldest.is_none_or(|it| it.seq > position.seq + 1)
-    }
-
     /// Queues the answer of a read at `position`, with what changed since for what it tells.
     pub fn tell(
         &mut self,
@@ -252,7 +223,7 @@ impl Soft {
         let post = self.sessions.post(seen, now);
         let mut changes = Vec::new();
         let mut changed_at = |seq: u64, message: v1::Invalidation| changes.push((seq, message));
-        let forgotten = self.has_forgotten(position);
+        let forgotten = self.history.has_forgotten(position, seen);
         for told in told {
             self.grants.grant(session, *told, &self.opens, post);
             if forgotten {
@@ -266,12 +237,11 @@ impl Soft {
             let body = response.as_ref().and_then(|it| it.body.as_ref());
             let is_grant =
                 matches!(body, Some(v1::response::Body::DirPage(it)) if it.covers_attributes);
-            let later = self.recent.iter().rev();
             for Recent {
                 seq,
                 effects,
                 holder,
-            } in later.take_while(|it| it.seq > position.seq)
+            } in self.history.since(position)
             {
                 let is_own = *holder == Some(stream);
                 // A holder corrects its caches after its batches. It would take an invalidation

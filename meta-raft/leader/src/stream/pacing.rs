@@ -30,7 +30,10 @@ impl SessionStream {
 
     /// Empties the queue, or returns how long to wait before the next attempt.
     pub(super) fn pass_gate(self: &Arc<Self>, work: &mut Work) -> Result<(), Duration> {
-        let Some(is_recalled) = self.soft().map(|it| it.recalls.is_waited_for(self.session)) else {
+        let Some(is_recalled) = self
+            .soft()
+            .map(|it| it.grants.debts.requests.is_waited_for(self.session))
+        else {
             // The session has ended, or sends these commands again on its later stream.
             work.weight -= std::mem::take(&mut work.paced).len();
             return Ok(());

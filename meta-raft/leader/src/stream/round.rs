@@ -160,7 +160,8 @@ impl SessionStream {
         }
         // A command that was committed confirms the leader, too.
         if !self.grant(&mut reads).await? && needs_quorum {
-            let patience = if round.ping != 0 && volume.soft().session_count() > FEW_SESSIONS {
+            let patience = if round.ping != 0 && volume.soft().sessions.iter().len() > FEW_SESSIONS
+            {
                 leader.hub.timings().lease / PING_ROUNDS_PER_LEASE
             } else {
                 Duration::ZERO

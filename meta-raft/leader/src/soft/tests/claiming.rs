@@ -209,7 +209,7 @@ async fn a_lock_waits_until_its_claim_can_commit() {
     assert!(soft.lock(ticket(session, 1), &lock_of(7), now).is_none());
     let notes = soft.claims.take_notes();
     soft.claims.failed(notes);
-    assert_eq!(soft.locks.held(session), 0);
+    assert_eq!(soft.locks.table.held(session), 0);
     assert!(soft.claims.begin_writing());
     log.tick(&mut soft, now);
     assert_eq!(next(&mut frames).await.responses[0].error(), FsError::None);

@@ -63,7 +63,7 @@ async fn a_new_leader_waits_for_a_holder_that_has_not_come_back() {
 fn a_listing_can_tell_that_a_hold_has_ended_without_recalling_it() {
     let (mut soft, ..) = two(Instant::now());
     assert!(!soft.has_ended(HOLD, position(5)));
-    assert!(!soft.recalls.is_waited_for(HOLD.session));
+    assert!(!soft.grants.debts.requests.is_waited_for(HOLD.session));
     soft.return_lease(1, LEASE);
     assert!(!soft.has_ended(HOLD, position(4)));
     assert!(soft.has_ended(HOLD, position(5)));
