@@ -162,6 +162,21 @@ impl Drop for Turn {
     }
 }
 
+/// How many of a stream's waiting commands pass in one turn. It is at least one, if any waits.
+pub(crate) fn turn_length<'a>(commands: impl Iterator<Item = &'a v1::Command>) -> usize {
+    gate::fitting(commands.map(|command| {
+        match &command.op {
+            // The command is small, but each node reads and deletes all the data that it moves.
+            Some(Op::Relocate(op)) => op
+                .inline
+                .iter()
+                .map(|it| it.length)
+                .fold(0, u64::saturating_add),
+            _ => inline_data(command).bytes,
+        }
+    }))
+}
+
 fn inline_data(command: &v1::Command) -> InlineData {
     let mut data = InlineData::default();
     let mut add = |extents: &[v1::Extent]| {

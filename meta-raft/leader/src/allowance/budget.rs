@@ -11,7 +11,7 @@ use heliofs_proto::ids::VolumeId;
 use heliofs_proto::limits::INLINE_VOLUME_CHARGE_MAX;
 
 use super::InlineUsage;
-use super::gate::Gate;
+use super::gate::{Gate, TURN_BYTES};
 use super::load::{self, Load};
 use crate::interest::StreamId;
 
@@ -202,6 +202,7 @@ impl Budget {
     /// Replaces the stream's window, and returns the total up to which the client may spend.
     pub(super) fn grant(&mut self, id: StreamId, is_withheld: bool, now: Instant) -> u64 {
         self.refill(now);
+        let is_paced = self.is_paced(id);
         let (mut tokens, reserve) = (self.tokens(), self.rate);
         let (stream, [volume, cluster]) = self.parts(id);
         if stream.is_above_share {
@@ -209,6 +210,8 @@ impl Budget {
         }
         let window_max = match (is_withheld, stream.is_active()) {
             (true, _) => 0,
+            // The gate cannot split a command, so the client must not build a larger one.
+            (false, _) if is_paced => TURN_BYTES,
             (false, true) => WINDOW_MAX,
             (false, false) => IDLE_WINDOW_MAX,
         };

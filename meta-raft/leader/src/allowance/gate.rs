@@ -1,14 +1,31 @@
 //! Limits paced commands to a part of the log's time. It has no clock and does no I/O.
 //!
-//! All waiting commands pass together, which is a turn. The pause after a turn is proportional to
+//! All waiting streams pass together, which is a turn. The pause after a turn is proportional to
 //! its duration, so the limit scales with the hardware.
 
 use std::time::{Duration, Instant};
+
+use heliofs_proto::inline::FLUSH_BYTES_DEFAULT;
 
 /// A turn and its pause take this many times as long as the turn alone.
 pub(super) const SLOWDOWN: u32 = 4;
 /// Limits both a turn and a pause, so that a stuck command cannot keep the gate shut.
 const PHASE_MAX: Duration = Duration::from_millis(100);
+
+/// The inline data that a stream writes or moves in one turn. Another client's command may wait for
+/// a whole turn, so this is only the largest default flush with the charge for its extents.
+pub(super) const TURN_BYTES: u64 = FLUSH_BYTES_DEFAULT / 8 * 9;
+
+/// How many commands of these sizes fit into a turn. The first one with data always does.
+pub(super) fn fitting(sizes: impl Iterator<Item = u64>) -> usize {
+    let mut total = 0_u64;
+    let passing = sizes.take_while(|&bytes| {
+        let is_first = total == 0;
+        total = total.saturating_add(bytes);
+        is_first || bytes == 0 || total <= TURN_BYTES
+    });
+    passing.count()
+}
 
 /// See the module.
 #[derive(Debug)]
@@ -82,6 +99,14 @@ mod tests {
         gate.leave(2, start + 22 * MS);
         gate.leave(2, start + 30 * MS);
         assert_eq!(gate.enter(3, start + 30 * MS), Err(30 * MS));
+    }
+
+    #[test]
+    fn a_turn_has_several_small_commands_or_one_large_one() {
+        let count = |kib: [u64; 4]| fitting(kib.into_iter().map(|it| it << 10));
+        assert_eq!(count([16, 16, 0, 16]), 4);
+        assert_eq!(count([128, 128, 0, 0]), 1);
+        assert_eq!(count([0, 1024, 0, 1024]), 3);
     }
 
     #[test]

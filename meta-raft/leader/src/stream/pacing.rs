@@ -10,7 +10,7 @@ use futures::FutureExt;
 use heliofs_proto::v1::{self, request::Body};
 
 use super::{SessionStream, Work};
-use crate::allowance::Turn;
+use crate::allowance::{Turn, turn_length};
 
 /// A waiting stream notices a recall, or the end of the contention, within this time.
 const RECHECK: Duration = Duration::from_millis(10);
@@ -28,7 +28,7 @@ impl SessionStream {
         work.paced.push((id, command));
     }
 
-    /// Empties the queue, or returns how long to wait before the next attempt.
+    /// Begins the commands of one turn, or returns how long to wait before the next attempt.
     pub(super) fn pass_gate(self: &Arc<Self>, work: &mut Work) -> Result<(), Duration> {
         let Some(is_recalled) = self
             .soft()
@@ -38,14 +38,19 @@ impl SessionStream {
             work.weight -= std::mem::take(&mut work.paced).len();
             return Ok(());
         };
+        let mut later = Vec::new();
         let turn = match &self.account {
             Some(account) if account.is_paced() && !is_recalled => {
                 let entered = account.enter(work.awaited_turn);
-                Some(entered.map_err(|wait| wait.min(RECHECK))?)
+                let turn = entered.map_err(|wait| wait.min(RECHECK))?;
+                let length = turn_length(work.paced.iter().map(|(_, command)| command));
+                later = work.paced.split_off(length);
+                work.awaited_turn = account.next_turn();
+                Some(turn)
             }
             _ => None,
         };
-        for (id, command) in std::mem::take(&mut work.paced) {
+        for (id, command) in std::mem::replace(&mut work.paced, later) {
             self.begin_command(id, command, turn.clone(), work);
         }
         Ok(())

@@ -148,6 +148,19 @@ fn a_flood_yields_to_other_clients_and_leaves_them_allowance() {
 }
 
 #[test]
+fn a_paced_stream_has_allowance_for_one_turn_and_stays_paced() {
+    let mut cluster = Cluster::new([1, 1]);
+    cluster.run(10, |it, ms| {
+        if ms.is_multiple_of(20) {
+            assert!(it.flush(0, 128 * KIB));
+            it.commit_tiny(1, 0);
+            assert!(ms < 3000 || it.budget.streams[&0].window == TURN_BYTES);
+        }
+    });
+    assert!(cluster.budget.streams[&1].window > TURN_BYTES);
+}
+
+#[test]
 fn a_flood_of_tiny_files_stays_paced_until_it_ends() {
     let mut cluster = Cluster::new([1, 1]);
     cluster.paced_ms(1, [60, 0]);
