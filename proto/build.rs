@@ -24,6 +24,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         // Names and data are `Bytes`: decoding a frame does not copy them.
         .bytes(".")
+        // Released versions have these traits, which prost omits around a repeated message.
+        .message_attribute(".heliofs.v1.FileCommit", "#[derive(Eq, Hash)]")
+        .message_attribute(".heliofs.v1.Change", "#[derive(Eq, Hash)]")
+        .enum_attribute(".heliofs.v1.Change.op", "#[derive(Eq, Hash)]")
         .compile_fds(descriptors)?;
     Ok(())
 }

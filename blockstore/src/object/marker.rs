@@ -5,6 +5,7 @@ mod claim;
 mod shards;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use heliofs_proto::planted::Bug;
 use serde::{Deserialize, Serialize};
 
@@ -107,14 +108,13 @@ impl Bucket {
     /// bucket that was opened without a uuid has no owner to compare.
     ///
     /// Errors: as for [`Bucket::check_marker`].
-    pub async fn check_owner(&self) -> Result<(), StoreError> {
+    pub fn check_owner(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         boxed(async move {
             match self.uuid() {
                 "" => Ok(()),
                 uuid => self.check_marker(uuid).await,
             }
         })
-        .await
     }
 
     /// Tells whoever still believes in an earlier epoch that what it holds for dead may live in this one: see
