@@ -112,7 +112,8 @@ impl Follower {
         let ids = upstream.sources.lock_ids().await;
         self.expect_room_for(&record)?;
         let first_storage = record.storage.clone().filter(|_| self.found().is_none());
-        let begun = Op::MirrorLoadBegin(self.begin(record, position, source_cluster));
+        let description = self.begin(record, position, source_cluster);
+        let begun = Op::MirrorLoadBegin(description.clone());
         let load = match self.target.propose(local(begun)).await? {
             Answered::Load(load) => load,
             Answered::NameTaken(other) => {
@@ -167,6 +168,7 @@ impl Follower {
             if !part.records.is_empty() {
                 self.part(&mut part).await?;
             }
+            self.secure_inline_data(&description).await?;
             let ended = Op::MirrorLoadEnd(v1::MirrorLoadEnd {
                 volume: volume.0,
                 load,

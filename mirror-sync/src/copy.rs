@@ -464,7 +464,7 @@ async fn copy(buckets: Arc<Buckets>, task: v1::CopyTask, brought: Option<Brought
     }
 }
 
-/// Carries out one task without a cluster, for tests. The inner error says why the source bucket
+/// Carries out one task without a cluster. The inner error says why the source bucket
 /// cannot provide the segment.
 #[doc(hidden)]
 pub async fn copy_one(

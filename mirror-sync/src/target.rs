@@ -112,6 +112,12 @@ pub trait Target: Send + Sync + 'static {
         false
     }
 
+    /// The segments that replace inline data when the load in progress ends. This reads all of the
+    /// volume's extents, and the error says why it could not.
+    async fn needed_before_load(&self, _volume: VolumeId) -> Result<Vec<v1::CopyTask>, String> {
+        Ok(Vec::new())
+    }
+
     /// Logs, commits and applies. The order of calls is the order in the log.
     async fn propose(&self, item: v1::log_item::Item) -> Result<Answered, TargetError>;
 

@@ -5,12 +5,13 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use crate::mount::appends::places;
 use crate::support::mirror::{
     Regions, VOLUME, assert_mirror_equal, catch_up, mirror_of, tree, wait_for_status,
 };
-use crate::support::{Cluster, Disk, Mount, noise, scratch};
+use crate::support::{Cluster, Disk, Mount, noise, scratch, wait_for};
 
 const RECORD: usize = 700;
 
@@ -212,6 +213,77 @@ fn inline_data_is_kept_across_a_restart_until_its_segment_is_copied() {
     fail_over(&mut regions, writer, &[]);
     let reader = mount(&regions.mirror, &[]);
     assert!(fs::read(reader.join("log")).unwrap() == log);
+    reader.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_reload_waits_until_the_inline_data_that_it_discards_is_in_the_replica_bucket() {
+    let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    let mirror = mirror_of(&source, &source.url(), 1, &["--mirror-log-cap", "1M"]);
+    let mut regions = regions_of(source, mirror, &[]);
+    let writer = mount(&regions.source, &[]);
+    let data = noise(30_000, 5);
+    append_synced(&writer.join("kept"), &data);
+    compact(&regions.source, &[]);
+    let growing = [("tiny", 100), ("log", 6000)];
+    for (name, length) in growing {
+        append_synced(&writer.join(name), &data[..length]);
+    }
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    regions.mirror.stop_node(0);
+
+    // The mirror misses two moves, and the compaction of the data that it keeps.
+    for (name, length) in growing {
+        append_synced(&writer.join(name), &data[length..9000]);
+        compact(&regions.source, &[]);
+    }
+    let kept = File::options()
+        .write(true)
+        .open(writer.join("kept"))
+        .unwrap();
+    kept.set_len(9000).unwrap();
+    kept.sync_all().unwrap();
+    drop(kept);
+    compact(&regions.source, &[]);
+    let filler = File::create(writer.join("filler")).unwrap();
+    let url = regions.source.volume_url(VOLUME);
+    wait_for("the loss of the slot", Duration::from_secs(60), || {
+        filler.write_all_at(&noise(100_000, 6), 0).unwrap();
+        filler.sync_data().unwrap();
+        let slots = regions.source.run(&["mirror", "list", &url, "--json"]);
+        (slots.success().json()[0]["state"] == "invalid").then_some(())
+    });
+    drop(filler);
+    writer.unmount();
+
+    let (bucket, lost) = (regions.bucket("source"), regions.bucket("lost"));
+    fs::rename(bucket.join(VOLUME), &lost).unwrap();
+    regions.mirror.start_node(0);
+    wait_for_status(&regions.mirror, VOLUME, "the wait", |it| {
+        it["doing"] == "waiting"
+    });
+    fs::rename(&lost, bucket.join(VOLUME)).unwrap();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+
+    regions.source.kill_node(0);
+    fs::rename(bucket.join(VOLUME), &lost).unwrap();
+    let url = regions.mirror_url();
+    let promote = [
+        "mirror",
+        "promote",
+        &url,
+        "--force",
+        "--i-know-the-source-is-dead",
+    ];
+    regions.mirror.run(&promote).success();
+    let reader = mount(&regions.mirror, &[]);
+    for name in ["kept", "tiny", "log"] {
+        assert!(
+            fs::read(reader.join(name)).unwrap() == data[..9000],
+            "{name}"
+        );
+    }
     reader.unmount();
 }
 

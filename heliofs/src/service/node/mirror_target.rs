@@ -130,6 +130,13 @@ impl Target for NodeTarget {
         self.0.replay_needs_space(volume)
     }
 
+    async fn needed_before_load(&self, volume: VolumeId) -> Result<Vec<v1::CopyTask>, String> {
+        let state = self.0.state.clone();
+        let scan = tokio::task::spawn_blocking(move || state.needed_before_load(volume));
+        let tasks = scan.await.map_err(|error| error.to_string())?;
+        tasks.map_err(|error| error.to_string())
+    }
+
     async fn propose(&self, item: v1::log_item::Item) -> Result<Answered, TargetError> {
         let answer = self.0.proposer.propose(item).await;
         let answer = answer.map_err(|error| match error {

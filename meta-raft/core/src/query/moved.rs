@@ -1,78 +1,62 @@
-//! Finds the moves of inline data between two states of a volume, without the commands.
+//! Finds where inline data may have gone between two states of a volume, without the commands.
 
-use heliofs_proto::ids::{Ino, VolumeId};
-use heliofs_proto::limits::INLINE_BYTES_MAX;
+use std::collections::BTreeSet;
+
+use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
 
 use super::{PAGE_MAX, get, key_number};
 use crate::change::Corruption;
-use crate::keys;
+use crate::keys::{self, Tag};
+use crate::ops::erase::offset_of;
 use crate::ops::extents::live_extents;
-use crate::records::{ExtentData, ExtentRecord, InodeRecord};
+use crate::records::{ExtentData, ExtentRecord, InodeRecord, Record};
 use crate::view::View;
 
-/// Pairs inline extents of `old` with the extents of `new` that have the same bytes in a segment.
+/// The segments that `new` has in the ranges where `old` has inline data or a `kept` segment.
 ///
-/// It covers the files that waited for a move. An extent has the `seq` of its newest byte, so one
-/// from the history that both states share has the same bytes in both. Positions alone do not show
-/// how far that history goes, because a source that was rolled back reuses them. A file whose last
-/// write has the same position and time in both states does.
-pub fn moved_inline(
+/// The records cannot tell a move from an overwrite, because a move joins old and new bytes into
+/// one extent, so both count. This reads all extents of `old`, because the index leaves some out.
+pub fn displacing_segments(
     old: &impl View,
     new: &impl View,
     volume: VolumeId,
-) -> Result<Vec<(ExtentRecord, ExtentRecord)>, Corruption> {
-    let (_, to) = keys::inline_range(volume);
-    let mut from = keys::inline_file(volume, Ino(1));
-    let (mut pairs, mut of_changed_files) = (Vec::new(), Vec::new());
-    let mut shared_seq: u64 = 0;
+    kept: &BTreeSet<SegmentId>,
+) -> Result<BTreeSet<SegmentId>, Corruption> {
+    let (mut from, to) = keys::tag_range(volume, Tag::Extent);
+    let mut found = BTreeSet::new();
     loop {
-        let entries = old.scan(&from, &to, PAGE_MAX)?;
-        let Some((last, _)) = entries.last() else {
-            break;
+        let page = old.scan(&from, &to, PAGE_MAX)?;
+        let Some((last, _)) = page.last() else {
+            return Ok(found);
         };
         from = keys::after(last);
-        for (key, _) in &entries {
-            let ino = Ino(key_number(key, 1)?);
-            let before: Option<InodeRecord> = get(old, &keys::inode(volume, ino))?;
-            let after: Option<InodeRecord> = get(new, &keys::inode(volume, ino))?;
-            let (Some(before), Some(after)) = (before, after) else {
+        for (key, value) in &page {
+            let extent = ExtentRecord::decode(key, value)?;
+            let before = segment_of(&extent);
+            let is_local = before.is_none_or(|it| kept.contains(&it));
+            if !is_local || new.get(key)?.as_ref() == Some(value) {
+                continue;
+            }
+            let ino = Ino(key_number(key, 0)?);
+            let inode: Option<InodeRecord> = get(new, &keys::inode(volume, ino))?;
+            let Some(inode) = inode else {
                 continue;
             };
-            if (before.data_seq, before.ctime) == (after.data_seq, after.ctime) {
-                shared_seq = shared_seq.max(before.data_seq);
-            }
-            // A rename, a link and a chmod change only ctime. Programs can set mtime, so it
-            // vouches for no other file.
-            let content = |it: &InodeRecord| (it.data_seq, it.size, it.btime, it.mtime);
-            let found = if content(&before) == content(&after) {
-                &mut pairs
-            } else {
-                &mut of_changed_files
-            };
-            // A file's sum has no offset. It stands for the first 4 KiB, which are not listed.
-            let (offset, length) =
-                keys::number(key, 2).map_or((0, INLINE_BYTES_MAX as u64), |offset| (offset, 1));
-            let had = live_extents(old, volume, ino, &before, offset, length, length as usize)?;
-            for (start, inline) in had.extents {
-                if !matches!(inline.data, ExtentData::Inline(_)) {
-                    continue;
-                }
-                let length = inline.length;
-                let has = live_extents(new, volume, ino, &after, start, length, length as usize)?;
-                for (at, moved) in has.extents {
-                    if matches!(moved.data, ExtentData::Segment { .. })
-                        && (inline.seq..=before.data_seq).contains(&moved.seq)
-                    {
-                        let first = start.max(at);
-                        let overlap = (start + length).min(at + moved.length) - first;
-                        let place = moved.part(first - at, overlap);
-                        found.push((inline.part(first - start, overlap), place));
-                    }
-                }
+            let mut offset = offset_of(key)?;
+            let end = offset.saturating_add(extent.length);
+            while offset < end {
+                let live = live_extents(new, volume, ino, &inode, offset, end - offset, PAGE_MAX)?;
+                let segments = live.extents.iter().filter_map(|(_, it)| segment_of(it));
+                found.extend(segments.filter(|it| Some(*it) != before));
+                offset = live.complete_to;
             }
         }
     }
-    of_changed_files.retain(|(_, place)| place.seq <= shared_seq);
-    pairs.append(&mut of_changed_files);
-    Ok(pairs)
+}
+
+fn segment_of(extent: &ExtentRecord) -> Option<SegmentId> {
+    match extent.data {
+        ExtentData::Inline(_) => None,
+        ExtentData::Segment { segment, .. } => Some(segment),
+    }
 }

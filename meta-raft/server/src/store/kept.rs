@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
-use heliofs_proto::limits::INLINE_BYTES_MAX;
+use heliofs_proto::limits::{CORE_LEVEL_SMALL_DATA, INLINE_BYTES_MAX};
 use heliofs_proto::v1;
-use meta_core::Corruption;
-use meta_core::records::{ExtentData, ExtentRecord, Record};
+use meta_core::records::{ExtentData, ExtentRecord, Record, SegmentRecord};
+use meta_core::{Corruption, View, keys, query};
 
 use super::local::{self, KeyRange};
 use super::state::{Generation, State};
+use super::view::SnapshotView;
 
 /// Encoded inline extents by their local key.
 pub(super) type Records = BTreeMap<Vec<u8>, Bytes>;
@@ -109,7 +110,61 @@ pub(super) fn segments(
     }
 }
 
+/// Whether kept data may outlast a load. A mirror that has stopped by itself may have kept wrong
+/// bytes, and only the segment could show that.
+pub(super) fn is_trusted(volume: &v1::Volume) -> bool {
+    volume.mirror.as_ref().is_some_and(|it| {
+        it.state() == v1::MirrorState::Following || it.followed || it.was_handed_over()
+    })
+}
+
+/// The length and the checksum of a segment's object.
+pub(super) fn identity(
+    view: &impl View,
+    volume: VolumeId,
+    segment: SegmentId,
+) -> Result<Option<(u64, u32)>, Corruption> {
+    let key = keys::segment(volume, segment);
+    let value = view.get(&key)?;
+    let record = value.map(|value| SegmentRecord::decode(&key, &value));
+    Ok(record.transpose()?.map(|it| (it.length, it.checksum)))
+}
+
 impl State {
+    /// The segments that the replica bucket needs before the load in progress ends, because that
+    /// discards inline or kept data which they may contain. Blocks while it reads all extents.
+    pub fn needed_before_load(&self, volume: VolumeId) -> Result<Vec<v1::CopyTask>, Corruption> {
+        let generation = self.generation();
+        let old = SnapshotView::new(&generation).uncached();
+        // Below this version replay keeps nothing either, and the nodes need no bucket access.
+        let settings = query::settings(&old, volume)?;
+        if settings.is_none_or(|it| it.core_level < CORE_LEVEL_SMALL_DATA) {
+            return Ok(Vec::new());
+        }
+        let new = SnapshotView::incoming(&generation, volume);
+        let kept = segments(&generation, volume)?;
+        let mut needed = query::displacing_segments(&old, &new, volume, &kept)?;
+        if self.volume(volume).is_some_and(|it| !is_trusted(&it)) {
+            needed.extend(kept);
+        }
+        let mut tasks = Vec::new();
+        for segment in needed {
+            // Another history may reuse the ID of an object that is still being served.
+            if let Some((length, checksum)) = identity(&new, volume, segment)?
+                && identity(&old, volume, segment)?.is_none_or(|it| it == (length, checksum))
+            {
+                tasks.push(v1::CopyTask {
+                    segment: segment.0,
+                    length,
+                    checksum,
+                    look: true,
+                    ..v1::CopyTask::default()
+                });
+            }
+        }
+        Ok(tasks)
+    }
+
     /// The segments for which inline data is kept.
     pub(crate) fn kept_segments(
         &self,

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
 use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
-use heliofs_proto::v1::{self, FsError, MirrorState, command::Op};
-use meta_core::records::{ExtentData, ExtentRecord, Record, SegmentRecord};
-use meta_core::{Applied, Change, Corruption, View, keys, query};
+use heliofs_proto::v1::{self, FsError, command::Op};
+use meta_core::records::{ExtentData, ExtentRecord, Record};
+use meta_core::{Applied, Change, Corruption, keys, query};
 
 use super::{ApplyError, Group};
 use crate::store::kept::{self, Records, Span};
@@ -146,19 +146,14 @@ impl Group<'_, '_> {
         continues: bool,
     ) -> Result<(), ApplyError> {
         let volume = VolumeId(before.id);
-        let mirror = before.mirror.clone().unwrap_or_default();
-        let is_following = mirror.state() == MirrorState::Following;
-        // In another history, the ID of a segment may stand for other bytes. A mirror that has
-        // stopped by itself may have kept wrong bytes, and only the segment could show that.
-        let is_trusted = is_following || mirror.followed || mirror.was_handed_over();
-        if !continues || !is_trusted {
+        // In another history, the ID of a segment may stand for other bytes.
+        if !continues || !kept::is_trusted(before) {
             let bytes = self.kept_bytes(volume);
             if bytes > 0 {
                 tracing::warn!(
                     volume = self.name(volume),
                     bytes,
-                    "discarding kept inline data that may differ from the source's; it depends \
-                     on the source bucket until it is copied"
+                    "discarding kept inline data that may differ from the source's"
                 );
             }
             self.delete_local_range(local::all_kept(volume));
@@ -167,22 +162,10 @@ impl Group<'_, '_> {
         }
         let generation = self.generation;
         let copy = SnapshotView::incoming(generation, volume);
-        let identity = |record: SegmentRecord| (record.length, record.checksum);
         for segment in kept::segments(generation, volume)? {
-            let key = keys::segment(volume, segment);
-            let loaded = copy.get(&key)?;
-            let loaded = loaded.map(|value| SegmentRecord::decode(&key, &value));
-            if loaded.transpose()?.map(identity) != self.segment(volume, segment)?.map(identity) {
+            let loaded = kept::identity(&copy, volume, segment)?;
+            if loaded != kept::identity(&self.overlay, volume, segment)? {
                 self.release_kept(volume, segment)?;
-            }
-        }
-        // An operator reloads to replace damaged records, so no bytes are taken from them then.
-        if is_following && self.may_keep(volume)? {
-            let moved = query::moved_inline(&self.overlay, &copy, volume)?;
-            for (inline, place) in moved {
-                if let Some(span) = Span::of(&place) {
-                    self.keep(volume, span, vec![(0, inline)])?;
-                }
             }
         }
         Ok(())

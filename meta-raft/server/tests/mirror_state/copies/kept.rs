@@ -83,6 +83,7 @@ fn move_range(world: &mut World, id: u64, range: std::ops::Range<u32>) {
 #[test]
 fn nothing_is_kept_while_a_node_may_run_an_earlier_release() {
     let (mut world, _) = moved(CORE_LEVEL_FAST_PATHS);
+    assert!(needed(&mut moved(CORE_LEVEL_FAST_PATHS).0).is_empty());
     world.catch_up();
     assert_eq!(world.copies().kept_inline_bytes, 0);
 }
@@ -178,98 +179,38 @@ fn stop(world: &mut World, reload: bool) {
     }));
 }
 
-#[test]
-fn a_reload_that_skips_a_move_keeps_its_data_until_the_copy() {
-    let (mut replayed, _) = moved(CORE_LEVEL_SMALL_DATA);
-    replayed.catch_up();
-    let kept = replayed.copies().kept_inline_bytes;
-    let (mut world, segment) = moved(CORE_LEVEL_SMALL_DATA);
-    // The two loads use different halves of the keys.
-    for _ in 0..2 {
-        load(&mut world.mirror, &world.source);
-        assert_eq!(world.copies().kept_inline_bytes, kept);
-    }
-    while world.walk() {}
-    world.report(v1::CopyReport {
-        stored: vec![segment],
-        ..Default::default()
-    });
-    assert_eq!(world.copies().kept_inline_bytes, 0);
-}
-
-#[test]
-fn each_part_of_a_skipped_move_is_paired_with_its_own_place() {
-    let mut world = written(CORE_LEVEL_SMALL_DATA);
-    write(&mut world, OFFSET + 3, b"abc");
-    world.catch_up();
-    let segment = move_data(&mut world);
-    expect_pairs(&world, segment, &[("012", 0), ("abc", 3), ("6789", 6)]);
-}
-
-/// Checks which bytes a reload would keep, and for which offsets in the frame.
-fn expect_pairs(world: &World, segment: u64, expected: &[(&'static str, u32)]) {
-    let (mirror, source) = (&world.mirror.state, &world.source.region.state);
-    let pairs = mirror
-        .snapshot_view(|old| source.snapshot_view(|new| query::moved_inline(old, new, VOLUME)));
-    let pairs = pairs.unwrap().into_iter();
-    let found: Vec<_> = pairs.map(|(old, new)| (old.data, new.data)).collect();
-    let expected = expected.iter().map(|&(text, frame_offset)| {
-        let place = ExtentData::Segment {
-            segment: SegmentId(segment),
-            frame: 0,
-            frame_offset,
-        };
-        (ExtentData::Inline(text.into()), place)
-    });
-    assert_eq!(found, expected.collect::<Vec<_>>());
-}
-
-#[test]
-fn a_reload_keeps_the_data_of_a_file_whose_attributes_have_changed() {
-    let (mut world, segment) = moved(CORE_LEVEL_SMALL_DATA);
-    let chmod = v1::SetAttr {
-        ino: world.files[0],
-        mode: Some(0o400),
-        ..Default::default()
+/// Loads all parts of a copy, and returns the segments that its end has to wait for.
+fn needed(world: &mut World) -> Vec<u64> {
+    let LocalReply::Load(load) = world.mirror.local(begin()) else {
+        panic!("the load does not begin")
     };
-    world.command(Op::SetAttr(chmod));
-    expect_pairs(&world, segment, &[("0123456789", 0)]);
+    let (parts, _) = world.source.copy();
+    load_parts(&mut world.mirror, load, 0, &parts);
+    let tasks = world.mirror.state.needed_before_load(VOLUME).unwrap();
+    tasks.iter().map(|task| task.segment).collect()
 }
 
 #[test]
-fn a_reload_keeps_the_rest_of_an_overwritten_file_if_a_later_write_proves_the_history() {
+fn a_reload_needs_the_segment_that_joins_inline_data_with_later_appends() {
     let mut world = written(CORE_LEVEL_SMALL_DATA);
-    let other = world.command(create("other").op.unwrap()).attr.unwrap();
-    world.files.insert(0, other.ino);
-    write(&mut world, OFFSET, b"witness");
-    world.files.swap(0, 1);
+    write(&mut world, OFFSET + 10, b"abc");
+    assert!(needed(&mut world).is_empty());
+    let segment = world.segments.next().unwrap();
+    move_range(&mut world, segment, 0..13);
+    assert_eq!(needed(&mut world), [segment]);
+    world.truncate(0);
+    assert!(needed(&mut world).is_empty());
+}
+
+#[test]
+fn a_reload_needs_the_segment_of_kept_data_only_if_it_discards_that_data() {
+    let (mut world, segment) = moved(CORE_LEVEL_SMALL_DATA);
     world.catch_up();
-    let segment = move_data(&mut world);
     write(&mut world, OFFSET + 3, b"abc");
-    expect_pairs(&world, segment, &[("012", 0), ("6789", 6)]);
-    world.truncate(1);
-    expect_pairs(&world, segment, &[]);
-}
-
-#[test]
-fn a_reload_keeps_nothing_from_positions_that_the_source_has_reused() {
-    let [mut world, mut rolled_back] = [CORE_LEVEL_SMALL_DATA; 2].map(written);
-    write(&mut world, OFFSET, b"abcdefghij");
-    world.catch_up();
-    rolled_back.time += 100;
-    write(&mut rolled_back, OFFSET, b"ABCDEFGHIJ");
-    let segment = move_data(&mut rolled_back);
-    world.source = rolled_back.source;
-    expect_pairs(&world, segment, &[]);
-}
-
-#[test]
-fn a_reload_never_keeps_bytes_that_the_skipped_changes_have_overwritten() {
-    let mut world = written(CORE_LEVEL_SMALL_DATA);
-    write(&mut world, OFFSET, b"abcdefghij");
-    move_data(&mut world);
-    load(&mut world.mirror, &world.source);
-    assert_eq!(world.copies().kept_inline_bytes, 0);
+    assert!(needed(&mut world).is_empty());
+    stop(&mut world, false);
+    stop(&mut world, true);
+    assert_eq!(needed(&mut world), [segment]);
 }
 
 #[test]

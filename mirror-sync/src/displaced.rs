@@ -1,0 +1,120 @@
+//! Copies the segments that replace a mirror's inline data, before a load discards that data.
+//!
+//! A load skips the commands that moved the data, so the nodes cannot keep it as they do in replay.
+//! Workers learn of these segments only after the load, so the leader copies them itself.
+
+use std::time::Duration;
+
+use blockstore::{Bucket, StoreError, StoreOptions};
+use futures::future::try_join_all;
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::v1;
+
+use crate::copy::{Buckets, copy_one};
+use crate::follow::{Failed, Follower};
+
+/// Each copy has a whole object in the node's memory.
+const PARALLEL: usize = 4;
+
+/// After this many failures the load starts again, because the source may have replaced a segment
+/// or its credentials. That transfers all metadata, so it must be rare.
+const ATTEMPTS: usize = 60;
+const PAUSE: Duration = Duration::from_secs(2);
+
+impl Follower {
+    /// Succeeds once the load may end. A reload that an operator has requested may end after a
+    /// failure too, because it is the remedy for damaged records and lost objects.
+    pub(crate) async fn secure_inline_data(
+        &mut self,
+        load: &v1::MirrorLoadBegin,
+    ) -> Result<(), Failed> {
+        let mut tasks = None;
+        for _ in 0..ATTEMPTS {
+            let Some(local) = self.found() else {
+                return Err(Failed::retry("the volume is no longer a mirror"));
+            };
+            let Err(why) = self.copy_needed(&local, load, &mut tasks).await else {
+                return Ok(());
+            };
+            if local.mirror.is_some_and(|it| it.reload) {
+                tracing::warn!(
+                    volume = self.names.local,
+                    why,
+                    "small writes depend on the source bucket until their objects are copied"
+                );
+                return Ok(());
+            }
+            let detail = format!(
+                "cannot copy the objects that replace this mirror's small writes: {why}; \
+                 `heliofs mirror reload` continues without them"
+            );
+            self.say("waiting", detail);
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(Failed::Waiting(self.says.detail.clone()))
+    }
+
+    /// `tasks` carries the remaining work from one attempt to the next.
+    async fn copy_needed(
+        &mut self,
+        local: &v1::Volume,
+        load: &v1::MirrorLoadBegin,
+        tasks: &mut Option<Vec<v1::CopyTask>>,
+    ) -> Result<(), String> {
+        let (Some(own), Some(source)) = (&local.storage, &load.storage) else {
+            return Ok(());
+        };
+        if local.second.is_none() || own.uuid == source.uuid {
+            return Ok(());
+        }
+        if tasks.is_none() {
+            *tasks = Some(
+                self.target
+                    .needed_before_load(VolumeId(load.volume))
+                    .await?,
+            );
+        }
+        let Some(tasks) = tasks.as_mut().filter(|it| !it.is_empty()) else {
+            return Ok(());
+        };
+        let buckets = open(own, source, load).await;
+        let buckets = buckets.map_err(|error| error.to_string())?;
+        while !tasks.is_empty() {
+            let rest = tasks.len().saturating_sub(PARALLEL);
+            let mut copies = Vec::new();
+            for task in &tasks[rest..] {
+                copies.push(copy(&buckets, task));
+            }
+            try_join_all(copies).await?;
+            tasks.truncate(rest);
+            self.say_again();
+        }
+        Ok(())
+    }
+}
+
+async fn open(
+    own: &v1::StorageConfig,
+    source: &v1::StorageConfig,
+    load: &v1::MirrorLoadBegin,
+) -> Result<Buckets, StoreError> {
+    let prefix = load.mirror.as_ref().map_or("", |it| it.prefix.as_str());
+    let options = StoreOptions::default();
+    let buckets = Buckets {
+        volume: VolumeId(load.volume),
+        own: Bucket::open(own, prefix, &options)?,
+        second: Bucket::open_second(source, prefix, &options)?,
+        own_uuid: own.uuid.clone(),
+        second_uuid: source.uuid.clone(),
+        second_recorded: true,
+    };
+    // On this node, the address may lead to another place than on the clients.
+    buckets.own.check_marker(&own.uuid).await?;
+    Ok(buckets)
+}
+
+async fn copy(buckets: &Buckets, task: &v1::CopyTask) -> Result<(), String> {
+    let copied = copy_one(buckets, task).await;
+    let copied = copied.map_err(|error| error.to_string())?;
+    copied.map_err(|why| format!("segment {}: {why}", task.segment))
+}
