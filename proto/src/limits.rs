@@ -26,9 +26,18 @@ pub const LINKS_MAX: u32 = 65000;
 /// A file this small may live in the metadata itself.
 pub const INLINE_BYTES_MAX: usize = 4096;
 
-/// The sum of [`inline_charge`] up to which a file accepts inline appends. The response to an open
-/// may contain all of them.
+/// [`inline_file_charge_max`] at feature version 14.
 pub const INLINE_FILE_CHARGE_MAX: u64 = 2 << 20;
+
+/// The sum of [`inline_charge`] up to which a file accepts inline data. The pages that a database
+/// keeps rewriting must fit, or each of their versions goes to a segment.
+pub const fn inline_file_charge_max(core_level: u32) -> u64 {
+    if core_level >= CORE_LEVEL_SMALL_DATA {
+        8 << 20
+    } else {
+        INLINE_FILE_CHARGE_MAX
+    }
+}
 
 /// The sum of [`inline_charge`] up to which a volume accepts inline appends.
 pub const INLINE_VOLUME_CHARGE_MAX: u64 = 64 << 20;

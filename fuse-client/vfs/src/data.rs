@@ -77,7 +77,7 @@ impl Data {
             outbox: outbox.clone(),
             stager: Stager::new(cx, &storage, &inline, &reader),
             reservations: Reservations::new(cx, outbox, &inline, &backlog),
-            mover: Mover::new(cx, &storage, &uploader),
+            mover: Mover::new(cx, &storage, &uploader, &inline),
             loss_log: LossLog::new(cx, &storage),
             storage,
             inline,

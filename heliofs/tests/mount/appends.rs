@@ -156,7 +156,7 @@ fn another_mount_moves_the_appends_of_a_crashed_writer_and_their_snapshot() {
 fn without_a_bucket_syncs_succeed_up_to_the_limit_and_then_fail() {
     let cluster = cluster(&[]);
     let mount = Mount::of(&cluster, VOLUME, &["--io-timeout", "1s"]);
-    let data = noise(3 << 20, 2);
+    let data = noise(9 << 20, 2);
     let mut records = data.chunks(32 << 10);
     let mut file = log(&mount.join("log"), records.next().unwrap(), usize::MAX);
     let fails = |record: &[u8]| {
@@ -164,8 +164,8 @@ fn without_a_bucket_syncs_succeed_up_to_the_limit_and_then_fail() {
         file.sync_data().is_err()
     };
     let failed = without_bucket(&cluster, || records.position(fails));
-    // Each record is charged 33 KiB, of 2 MiB. The mount stops early by its own estimate.
-    assert!(matches!(failed, Some(32..=62)), "{failed:?}");
+    // Each record is charged 33 KiB, of 8 MiB. The mount stops early by its own estimate.
+    assert!(matches!(failed, Some(128..=248)), "{failed:?}");
 
     file.sync_data().unwrap();
     for record in records {

@@ -14,8 +14,8 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::inline::encrypted_charge;
 use heliofs_proto::limits::{
-    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SMALL_DATA, INLINE_FILE_CHARGE_MAX, INLINE_VOLUME_CHARGE_MAX,
-    inline_charge,
+    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SMALL_DATA, INLINE_VOLUME_CHARGE_MAX, inline_charge,
+    inline_file_charge_max,
 };
 use heliofs_proto::v1::StoredRecord;
 
@@ -105,7 +105,9 @@ pub(crate) fn limit_copy<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<()> {
 }
 
 fn limit<V: View>(txn: &Txn<V>, ino: Ino, factor: u64) -> OpResult<()> {
-    if read(txn, &keys::inline_file(txn.volume, ino))? > factor * INLINE_FILE_CHARGE_MAX {
+    if read(txn, &keys::inline_file(txn.volume, ino))?
+        > factor * inline_file_charge_max(txn.core_level)
+    {
         return Err(FsError::NotSupported.into());
     }
     limit_volume(txn, factor * INLINE_VOLUME_CHARGE_MAX)

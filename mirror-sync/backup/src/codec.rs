@@ -16,6 +16,9 @@ const VERSION: u16 = 1;
 /// The leader compresses while it serves clients. Higher levels save little on records.
 const ZSTD_LEVEL: i32 = 1;
 
+/// A window of 4 MiB covers a whole piece of the log, in which a database's pages recur.
+const ZSTD_WINDOW_LOG: u32 = 22;
+
 /// Pieces are written at a few MiB. This bounds what a forged one can allocate.
 const PIECE_BYTES_MAX: u64 = 256 << 20;
 
@@ -49,10 +52,16 @@ pub(crate) fn decode_file<M: Message + Default>(name: Name, file: &Bytes) -> Res
     }
 }
 
+fn compress(data: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)?;
+    compressor.window_log(ZSTD_WINDOW_LOG)?;
+    compressor.long_distance_matching(true)?;
+    compressor.compress(data)
+}
+
 /// Compresses `message`, and encrypts it if there is a `key`. Blocks.
 pub(crate) fn encode_piece(message: &impl Message, key: Option<&AgeKey>) -> Result<Bytes> {
-    let packed = zstd::bulk::compress(&message.encode_to_vec(), ZSTD_LEVEL);
-    let packed = packed.map_err(Error::local)?;
+    let packed = compress(&message.encode_to_vec()).map_err(Error::local)?;
     Ok(match key {
         Some(key) => envelope::seal(std::slice::from_ref(key), PIECE_CONTEXT, packed)?.into(),
         None => packed.into(),

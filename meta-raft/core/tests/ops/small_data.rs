@@ -2,8 +2,8 @@
 
 use heliofs_proto::inline::{ENCRYPTED_SEGMENT, ENCRYPTION_OVERHEAD};
 use heliofs_proto::limits::{
-    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SMALL_DATA, INLINE_FILE_CHARGE_MAX, INLINE_VOLUME_CHARGE_MAX,
-    MESSAGE_BYTES_MAX,
+    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SMALL_DATA, INLINE_VOLUME_CHARGE_MAX, MESSAGE_BYTES_MAX,
+    inline_file_charge_max,
 };
 use heliofs_proto::v1::{QuotaKind, change::Op as Change};
 use meta_core::inline::Rebuild;
@@ -288,7 +288,7 @@ fn the_limits_for_commits_stop_neither_batches_nor_clones() {
     let mut place = Place::new();
     let (file, other) = (place.file("file"), place.file("other"));
     place.shred(file, 2000);
-    assert!(place.charge() > 2 * INLINE_FILE_CHARGE_MAX);
+    assert!(place.charge() > inline_file_charge_max(CORE_LEVEL_SMALL_DATA));
     assert_eq!(
         place.send(write(file, vec![encrypted(2000, 1)])).error(),
         FsError::NotSupported

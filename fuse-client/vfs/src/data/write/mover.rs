@@ -9,11 +9,13 @@ mod schedule;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::schedule::{MOVE_AT_AGE, Schedule};
+use super::inline::InlinePolicy;
 use super::upload::Uploader;
 use crate::compact::inline::Listing;
 use crate::compact::{CompactError, Compactor};
@@ -31,6 +33,7 @@ pub(crate) struct Mover {
     cx: Arc<Context>,
     storage: Arc<Storage>,
     uploader: Arc<Uploader>,
+    inline: Arc<InlinePolicy>,
     schedule: Mutex<Schedule>,
     changed: Notify,
     /// Held during a move, so that the last one does not upload the same data again.
@@ -42,11 +45,13 @@ impl Mover {
         cx: &Arc<Context>,
         storage: &Arc<Storage>,
         uploader: &Arc<Uploader>,
+        inline: &Arc<InlinePolicy>,
     ) -> Arc<Self> {
         Arc::new(Self {
             cx: cx.clone(),
             storage: storage.clone(),
             uploader: uploader.clone(),
+            inline: inline.clone(),
             schedule: Mutex::default(),
             changed: Notify::new(),
             turn: tokio::sync::Mutex::default(),
@@ -55,7 +60,11 @@ impl Mover {
 
     /// Notes the extents of a commit that the cluster has applied.
     pub(crate) fn committed(&self, ino: u64, extents: &[v1::Extent]) {
-        if self.schedule.lock().committed(ino, extents, Instant::now()) {
+        let mut schedule = self.schedule.lock();
+        if self.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) {
+            schedule.feature_version = CORE_LEVEL_SMALL_DATA;
+        }
+        if schedule.committed(ino, extents, Instant::now()) {
             self.changed.notify_one();
         }
     }

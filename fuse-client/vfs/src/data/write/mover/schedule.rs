@@ -2,21 +2,22 @@
 //!
 //! The bytes that were written only start a round. The cluster then says how many of them are still
 //! live, and those decide. The gap between the two thresholds keeps such questions rare.
+//!
+//! A file that is being overwritten is spared when the size of the others starts a move, because
+//! its copy would soon be garbage. It moves at its own size or age.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
-use heliofs_proto::limits::{INLINE_BYTES_MAX, INLINE_FILE_CHARGE_MAX, INLINE_VOLUME_CHARGE_MAX};
+use heliofs_proto::limits::{INLINE_BYTES_MAX, INLINE_VOLUME_CHARGE_MAX, inline_file_charge_max};
 use heliofs_proto::v1;
 
 /// Data moves at this age at the latest, so a slow writer costs one object in this time.
 pub(super) const MOVE_AT_AGE: Duration = Duration::from_secs(10);
 
-/// For one file. The rest of its limit takes the writes that arrive during the upload.
-const FILE_MOVE_AT: u64 = INLINE_FILE_CHARGE_MAX / 4;
-const FILE_ASK_AT: u64 = FILE_MOVE_AT * 3 / 2;
-const FILE_FULL_AT: u64 = INLINE_FILE_CHARGE_MAX - COMMAND_BYTES_MAX as u64;
+/// This much of a file's limit is left for the writes that arrive during the upload.
+const FILE_HEADROOM: u64 = 1280 << 10;
 
 /// For all files. The volume's limit is shared with other clients.
 const TOTAL_MOVE_AT: u64 = INLINE_VOLUME_CHARGE_MAX / 16;
@@ -30,6 +31,8 @@ struct Pending {
     charge: u64,
     since: Instant,
     is_rejected: bool,
+    /// A round has found that more than an eighth of the charge was no longer live.
+    is_overwritten: bool,
 }
 
 /// The files of one move, as they were when it began. Later commits stay pending.
@@ -38,6 +41,7 @@ pub(super) struct Round {
     files: BTreeMap<u64, Pending>,
     began: Instant,
     age: Duration,
+    has_all: bool,
 }
 
 impl Round {
@@ -51,15 +55,30 @@ impl Round {
 pub(super) struct Schedule {
     files: BTreeMap<u64, Pending>,
     total: u64,
+    /// The part of `total` that the last round over all files has spared.
+    spared: u64,
+    pub(super) feature_version: u32,
 }
 
 impl Schedule {
+    fn file_full_at(&self) -> u64 {
+        inline_file_charge_max(self.feature_version) - COMMAND_BYTES_MAX as u64
+    }
+
+    fn file_ask_at(&self) -> u64 {
+        inline_file_charge_max(self.feature_version) - FILE_HEADROOM
+    }
+
+    fn is_large(&self) -> bool {
+        self.total >= TOTAL_ASK_AT + self.spared
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.files.is_empty()
     }
 
     pub(super) fn is_full(&self, ino: u64) -> bool {
-        let is_full = |file: &Pending| file.is_rejected || file.charge > FILE_FULL_AT;
+        let is_full = |file: &Pending| file.is_rejected || file.charge > self.file_full_at();
         self.total > TOTAL_FULL_AT || self.files.get(&ino).is_some_and(is_full)
     }
 
@@ -70,10 +89,11 @@ impl Schedule {
             return false;
         }
         self.total += charge;
-        let wakes = self.is_empty() || self.total >= TOTAL_ASK_AT;
+        let wakes = self.is_empty() || self.is_large();
+        let ask_at = self.file_ask_at();
         let file = self.file(ino, now);
         file.charge += charge;
-        wakes || file.charge >= FILE_ASK_AT
+        wakes || file.charge >= ask_at
     }
 
     pub(super) fn rejected(&mut self, ino: u64, now: Instant) {
@@ -85,6 +105,7 @@ impl Schedule {
             charge: 0,
             since: now,
             is_rejected: false,
+            is_overwritten: false,
         })
     }
 
@@ -92,24 +113,32 @@ impl Schedule {
     /// they share segments.
     pub(super) fn begin(&self, age: Duration, now: Instant) -> Round {
         let is_due = |file: &Pending| file.is_rejected || file.since + age <= now;
-        let takes_all = self.total >= TOTAL_ASK_AT || self.files.values().any(is_due);
+        let takes_all = self.is_large() || self.files.values().any(is_due);
         let files = self.files.iter();
-        let files = files.filter(|(_, file)| takes_all || file.charge >= FILE_ASK_AT);
+        let files = files.filter(|(_, file)| takes_all || file.charge >= self.file_ask_at());
         Round {
             files: files.map(|(ino, file)| (*ino, *file)).collect(),
             began: now,
             age,
+            has_all: takes_all,
         }
     }
 
     /// Takes the cluster's response, and removes the files that can wait from it and from the round.
     pub(super) fn choose(&mut self, round: &mut Round, live: &mut Vec<v1::InlineFile>) {
         let bytes: BTreeMap<u64, u64> = live.iter().map(|it| (it.ino, it.bytes)).collect();
-        let mut takes_all = bytes.values().sum::<u64>() >= TOTAL_MOVE_AT;
+        let move_at = self.file_ask_at() * 2 / 3;
+        let (mut takes_all, mut spared, mut spared_bytes) = (false, BTreeSet::new(), 0);
         for (ino, asked) in &mut round.files {
             let charge = bytes.get(ino).copied().unwrap_or(0);
             let file = self.file(*ino, round.began);
             file.charge = file.charge - asked.charge + charge;
+            file.is_overwritten |= charge < asked.charge - asked.charge / 8;
+            // Together they get no more space than a single file.
+            if file.is_overwritten && charge > 0 && spared_bytes + charge < move_at {
+                spared.insert(*ino);
+                spared_bytes += charge;
+            }
             if file.charge == 0 {
                 // Now, because the round does not finish while the bucket is unavailable.
                 self.files.remove(ino);
@@ -118,9 +147,15 @@ impl Schedule {
             asked.charge = charge;
             takes_all |= asked.is_rejected || charge > 0 && asked.since + round.age <= round.began;
         }
+        if round.has_all {
+            self.spared = if takes_all { 0 } else { spared_bytes };
+        }
         if !takes_all {
+            let takes_rest = bytes.values().sum::<u64>() - spared_bytes >= TOTAL_MOVE_AT;
             let files = &mut round.files;
-            files.retain(|_, file| file.charge == 0 || file.charge >= FILE_MOVE_AT);
+            files.retain(|ino, file| {
+                file.charge == 0 || file.charge >= move_at || takes_rest && !spared.contains(ino)
+            });
             live.retain(|file| files.contains_key(&file.ino));
         }
     }
@@ -135,6 +170,7 @@ impl Schedule {
                 self.file(*ino, round.began).charge = file.charge - moved.charge;
             }
         }
+        self.spared = self.spared.min(self.total);
     }
 }
 
@@ -153,6 +189,8 @@ fn estimate(extent: &v1::Extent) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
+
     use super::*;
 
     fn write(schedule: &mut Schedule, ino: u64, offset: u64, length: u64, now: Instant) {
@@ -203,6 +241,31 @@ mod tests {
     }
 
     #[test]
+    fn a_database_stays_inline_while_its_journals_in_the_trash_move() {
+        const DATABASE: u64 = 4 << 20;
+        const CHANGE: u64 = 44 << 10;
+        let mut schedule = Schedule {
+            feature_version: CORE_LEVEL_SMALL_DATA,
+            ..Schedule::default()
+        };
+        let (mut files, now) = (vec![live(7, 0)], Instant::now());
+        for journal in 100..400 {
+            write(&mut schedule, journal, 4096, CHANGE, now);
+            files.push(live(journal, CHANGE));
+            write(&mut schedule, 7, 4096, CHANGE, now);
+            // The pages are random, so more and more of them are inline already.
+            let added = CHANGE * (DATABASE - files[0].bytes) / DATABASE;
+            files[0].bytes += added;
+            let gone = moved(&mut schedule, now, files.clone());
+            assert!(!gone.contains(&7) && !schedule.is_full(7));
+            files.retain(|file| !gone.contains(&file.ino));
+        }
+        assert!(files.len() < 150);
+        assert!(moved(&mut schedule, now + MOVE_AT_AGE, files).contains(&7));
+        assert!(schedule.is_empty() && schedule.spared == 0);
+    }
+
+    #[test]
     fn many_small_files_move_early_and_together() {
         let (mut schedule, now) = (Schedule::default(), Instant::now());
         for ino in 0..1000 {
@@ -226,10 +289,11 @@ mod tests {
     #[test]
     fn a_rejected_or_nearly_full_file_uploads_until_it_has_moved() {
         let (mut schedule, now) = (Schedule::default(), Instant::now());
+        let full_at = schedule.file_full_at();
         schedule.rejected(7, now);
-        write(&mut schedule, 8, 4096, FILE_FULL_AT, now);
+        write(&mut schedule, 8, 4096, full_at, now);
         assert!(schedule.is_full(7) && schedule.is_full(8) && !schedule.is_full(9));
-        let files = vec![live(7, 1), live(8, FILE_FULL_AT)];
+        let files = vec![live(7, 1), live(8, full_at)];
         assert_eq!(moved(&mut schedule, now, files), [7, 8]);
         assert!(!schedule.is_full(7) && !schedule.is_full(8));
     }
