@@ -100,6 +100,8 @@ def check_tools(settings: Settings) -> None:
     if "programs" in settings.groups:
         tools += ["git", "rsync", "sqlite3", "make", "cc", "ar"]
         files.append(settings.wheel)
+    if "space" in settings.groups:
+        tools.append("sqlite3")
     if "further" in settings.groups:
         tools += ["dpkg", "dpkg-deb", "dpkg-query", "patch"]
     missing = [tool for tool in tools if not shutil.which(tool)]

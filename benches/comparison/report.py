@@ -25,6 +25,13 @@ FILE_SYSTEMS = ("heliofs", "other", "juicefs")
 USAGE_DIGITS = {"workload_cpu_seconds": 2, "cpu_seconds": 2, "fetched_mib": 0, "requests": 0}
 LATENCY_DIGITS = {"median_ms": 2, "p99_ms": 2, "per_second": 0, "node_peak_mib": 0}
 FLOOD_DIGITS = {"files": 0, "inline_mib": 0, "node_mib": 0, "node_peak_mib": 0}
+SPACE_COLUMNS = {
+    "total_mib": "Total",
+    "segments_mib": "Segments",
+    "trash_mib": "Of these, trash",
+    "log_mib": "Backup log",
+    "checkpoints_mib": "Checkpoints",
+}
 SAVED = "†"
 ABSENT = "-"
 
@@ -37,6 +44,7 @@ def render(results: Results) -> str:
         programs(results, "further", "Further program"),
         latency(results),
         long_flood(results),
+        space(results),
         memory(results),
         growth(results),
         provenance(results),
@@ -137,12 +145,17 @@ def long_flood(results: Results) -> str:
     return table(header, lines_with(results, FLOOD_DIGITS))
 
 
+def space(results: Results) -> str:
+    header = ["Added to the bucket, MiB", "System", *SPACE_COLUMNS.values()]
+    return table(header, lines_with(results, dict.fromkeys(SPACE_COLUMNS, 1)))
+
+
 def lines_with(results: Results, digits: dict[str, int]) -> list[list[str]]:
-    """A line for each sample of the latency groups that has all of these values."""
+    """A line for each sample that has all of these values."""
     measured = dict.fromkeys(
         (label, trial.system)
         for trial in results.trials
-        if trial.group in LATENCY
+        if trial.group in (*LATENCY, "space")
         for label, sample in trial.samples.items()
         if digits.keys() <= sample.keys()
     )

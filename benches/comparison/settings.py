@@ -15,7 +15,7 @@ Usage: [SETTING=VALUE]... benches/compare [GROUP]...
        make bench [SETTING=VALUE]... [ONLY="GROUP..."]
 
 Groups: large, dataset, tree, names, far and programs run by default.
-Other groups: further, memory, scale and waiting, and for heliofs only, flood and sizes.
+Other groups: further, memory, scale and waiting, and for heliofs only, flood, sizes and space.
 
 ROUNDS=1              Trials of each group on each system. The tables show medians.
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
@@ -27,7 +27,8 @@ NODE_FLAGS="FLAG..."  More flags for `heliofs meta`, such as "--inline-rate 8M".
 SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
 RESIDENT=0            1 keeps a virtual machine from returning its free memory to the host.
 SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, juicefs, tuned, null, verifying,
-                      streaming, local. Only programs and further have encrypted and tuned.
+                      streaming, local. Only programs and further have encrypted and tuned,
+                      and space has encrypted.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
 JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
@@ -46,14 +47,14 @@ COMPARED = (*SYNTHETIC, "programs")
 PROGRAMS = ("programs", "further")
 PORTABLE = (*SYNTHETIC, *PROGRAMS, "memory", "scale", "waiting")
 LATENCY = ("flood", "sizes")
-GROUPS = (*PORTABLE, *LATENCY)
+GROUPS = (*PORTABLE, *LATENCY, "space")
 
 # The groups that each system can run, in the order in which the systems take turns.
 SYSTEMS = {
     "juicefs": PORTABLE,
     "heliofs": GROUPS,
     "other": GROUPS,
-    "encrypted": PROGRAMS,
+    "encrypted": (*PROGRAMS, "space"),
     "tuned": PROGRAMS,
     "null": SYNTHETIC,
     "verifying": ("large",),

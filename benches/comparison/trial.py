@@ -20,6 +20,7 @@ from .workloads import (
     programs,
     scale,
     sizes,
+    space,
     tree,
     waiting,
 )
@@ -39,6 +40,7 @@ WORKLOADS: dict[str, Callable[[systems.System], None]] = {
     "waiting": waiting.run,
     "flood": flood.run,
     "sizes": sizes.run,
+    "space": space.run,
 }
 
 
