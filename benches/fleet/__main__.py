@@ -4,6 +4,7 @@ import argparse
 import dataclasses
 import json
 import os
+import resource
 import shutil
 import signal
 import sys
@@ -21,7 +22,9 @@ from . import report
 from .rows import ROWS
 from .settings import Settings
 
-DISK_BYTES = 20e9
+DISK_BYTES_PER_FILE = 1000
+# The leader has two connections for each client, and more while they reconnect.
+DESCRIPTORS = 4096
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 
 
@@ -30,6 +33,8 @@ def parse() -> argparse.Namespace:
     parser.add_argument("rows", nargs="*", help=f"any of: {' '.join(ROWS)}")
     parser.add_argument("--scale", type=float, default=1, help="1 is 1,000 clients and 20M files")
     parser.add_argument("--mounts", type=int, help="the FUSE mounts that work beside the clients")
+    parser.add_argument("--files", type=int, help="the size of the large volume")
+    parser.add_argument("--keep", type=Path, help="a directory that keeps the generated volumes")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--out", type=Path, default=TARGET / "fleet.json", help="the JSON results")
     parser.add_argument("--heliofs", help="a prebuilt heliofs")
@@ -43,6 +48,10 @@ def parse() -> argparse.Namespace:
         given.mounts = max(2, round(40 * given.scale))
     if given.mounts < 1:
         parser.error("at least one mount is needed")
+    if given.files is None:
+        given.files = round(20_000_000 * given.scale)
+    if given.files < 1000:
+        parser.error("at least 1000 files are needed")
     return given
 
 
@@ -58,15 +67,20 @@ def benchmark(given: argparse.Namespace) -> None:
     if os.geteuid() != 0:
         raise Failure("the benchmark creates namespaces and mounts; run it as root")
     scratch = Path(os.environ.get("HELIOFS_SCRATCH") or tempfile.gettempdir()).absolute()
-    if shutil.disk_usage(scratch).free < (needed := DISK_BYTES * given.scale):
+    if shutil.disk_usage(scratch).free < (needed := DISK_BYTES_PER_FILE * given.files):
         raise Failure(f"{scratch} needs {needed / 1e9:g} GB free; set HELIOFS_SCRATCH")
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < (wanted := DESCRIPTORS * given.scale):
+        raise Failure(f"the hard limit of open files is too low; run ulimit -n {wanted:.0f}")
+    keep = str(given.keep.absolute()) if given.keep else ""
+    if keep:
+        os.makedirs(keep, exist_ok=True)
     rows = [name for name in ROWS if name in given.rows or not given.rows]
     heliofs = provide(given.heliofs, "heliofs", "heliofs")
     clients = ""
     if any(ROWS[name].needs_clients for name in rows):
         clients = provide(given.heliofs_load, "heliofs-benches", "heliofs-load")
     settings = dataclasses.asdict(
-        Settings(heliofs, clients, given.scale, given.mounts, given.seed, rows)
+        Settings(heliofs, clients, given.scale, given.mounts, given.seed, rows, given.files, keep)
     )
     setup = {"machine": machine(), "version": programs.version(Path(heliofs)), **settings}
     given.out.parent.mkdir(parents=True, exist_ok=True)
@@ -85,12 +99,13 @@ def benchmark(given: argparse.Namespace) -> None:
             json.dump({"setup": setup, "seconds": seconds, "rows": saved}, out, indent=1)
             print(f"Scale {given.scale:g}, seed {given.seed}, {seconds} s on {machine()}\n")
             print(report.render(results, ROWS))
-        if failed := [row for row, result in results.items() if result.verdict != "met"]:
             logs = given.out.with_suffix(".logs.tar.gz")
-            with tarfile.open(logs, "w:gz") as archive:
-                for log in directory.glob("*.log"):
-                    archive.add(log, log.name)
-            raise Failure(f"these rows did not meet their target: {' '.join(failed)}; see {logs}")
+            if failed := [row for row, result in results.items() if result.verdict != "met"]:
+                with tarfile.open(logs, "w:gz", compresslevel=1) as archive:
+                    for log in directory.glob("*.log"):
+                        archive.add(log, log.name)
+    if failed:
+        raise Failure(f"these rows did not meet their target: {' '.join(failed)}; see {logs}")
 
 
 def main() -> int:

@@ -16,6 +16,8 @@ from comparison.processes import Servers, run
 from .tasks import until
 
 NODES = (1, 2, 3)
+# A node that uses less than this has no background work.
+IDLE_CORES = 0.06
 LIBC = ctypes.CDLL(None)
 
 
@@ -49,6 +51,7 @@ class Cluster:
         self.servers = Servers()
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         self.cpu_of_killed = 0.0
+        self.has_followers = False
         self.start(1, "--init")
         self.leader()
 
@@ -59,7 +62,7 @@ class Cluster:
         return self.port + 10 + node
 
     def directory(self, node: int) -> Path:
-        return Path(f"{self.name}-{node}").absolute()
+        return Path(self.name, f"{self.name}-{node}").absolute()
 
     def start(self, node: int, *flags: str) -> None:
         directory = self.directory(node)
@@ -84,9 +87,11 @@ class Cluster:
 
     def add_followers(self) -> None:
         for node in NODES[1:]:
-            self.start(node)
+            if node not in self.nodes:
+                self.start(node)
             self.command("raft", "add", self.url, node, self.address(node))
         self.catch_up()
+        self.has_followers = True
 
     def catch_up(self) -> None:
         """Waits for all nodes. `raft add` returns while one may still lack some entries."""
@@ -102,10 +107,17 @@ class Cluster:
         for node in NODES:
             if node not in self.nodes or self.nodes[node].poll() is not None:
                 self.start(node)
+        if not self.has_followers:
+            self.add_followers()
         until(lambda: self.metric(self.leader(), "sessions_count") == 0, "sessions to end", 120)
 
     def command(self, *words: object) -> Any:
         return json.loads(run(self.program, *words, "--json"))
+
+    def used(self, resource: str) -> int:
+        """The volume's `bytes` or `inodes`."""
+        (volume,) = self.command("status", self.volume)["volumes"]
+        return int(volume[f"used_{resource}"])
 
     def metric(self, node: int, name: str) -> float:
         value = scrape(self.metrics_port(node)).get(f"heliofs_meta_{name}")
@@ -127,13 +139,13 @@ class Cluster:
     def cpu(self) -> float:
         return self.cpu_of_killed + sum(cpu_clock(it.pid) for it in self.nodes.values())
 
-    def settle(self) -> None:
+    def settle(self, window: float = 0.5) -> None:
         """Waits for background work, such as indexing, which would distort a measurement."""
 
         def is_idle() -> bool:
             before = self.cpu()
-            time.sleep(3)
-            return self.cpu() - before < 0.2
+            time.sleep(window)
+            return self.cpu() - before < IDLE_CORES * len(self.nodes) * window
 
         until(is_idle, "the nodes to become idle", 900)
 
@@ -145,8 +157,14 @@ class Cluster:
         return total
 
     def verify_replicas(self) -> None:
-        self.catch_up()
-        found = self.command("raft", "digest", self.volume)
-        digests = {it["digest"] for it in found}
+        running = ",".join(map(self.address, self.nodes))
+
+        def at_one_position() -> Any:
+            found = self.command("raft", "digest", f"helio://{running}/vol")
+            return len({it.get("position") for it in found}) == 1 and found
+
+        # Background work goes on, and digests of different positions cannot be compared.
+        found = until(at_one_position, "all nodes to reach one position", 120, every=0.5)
+        digests = {it.get("digest") for it in found}
         if len(found) != len(self.nodes) or len(digests) != 1 or None in digests:
             raise Failure(f"the nodes do not have the same metadata: {found}")

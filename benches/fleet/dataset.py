@@ -6,20 +6,22 @@ the directory's number is replaced, so that generating them costs little more th
 
 import json
 import random
+import time
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
-from comparison import content
-
 from .clients import Client
 
 SEED_FILE = Path("seed")
-SEED_BYTES = content.MIB
+# The same in every run, because a volume may be kept.
+SEED_DATA = random.Random(0).randbytes(1 << 20)
 FILE_BYTES = 16384
 FILES_PER_DIRECTORY = 500
 FIRST_COOKIE = 3
+LINES_PER_FILE = 3
+PROGRESS_LINES = 3_000_000
 # Directory N is the inode N000, and its files are N001 and so on.
 FILE_NUMBERS = range(1, FILES_PER_DIRECTORY + 1)
 
@@ -51,16 +53,20 @@ class Dataset:
 
     def read_one(self, client: Client, choice: random.Random, among: range | None = None) -> None:
         directory, file = choice.choice(among or self.data), choice.choice(FILE_NUMBERS)
-        wanted = content.piece(SEED_FILE, file * 1000 + directory % 1000, FILE_BYTES)
-        client.verify(f"data/{directory_name(directory)}/{file_name(file)}", bytes(wanted))
+        start = file * 1000 + directory % 1000
+        wanted = SEED_DATA[start : start + FILE_BYTES]
+        client.verify(f"data/{directory_name(directory)}/{file_name(file)}", wanted)
 
     def write_dump(self, seed: Path, out: IO[bytes]) -> None:
         """`seed` is the dump of a volume that has only the seed file."""
         *records, end = map(json.loads, seed.read_text().splitlines())
-        lines, crc32 = 0, 0
+        lines, crc32, began = 0, 0, time.monotonic()
         for part, count in self.parts(records):
             out.write(part)
             lines, crc32 = lines + count, zlib.crc32(part, crc32)
+            if lines % PROGRESS_LINES < count:
+                share = lines / LINES_PER_FILE / self.files
+                print(f"    {share:.0%} after {time.monotonic() - began:.0f} s", flush=True)
         out.write(line("end", end["end"], lines=lines, crc32=crc32))
 
     def parts(self, records: list[Record]) -> Iterator[tuple[bytes, int]]:

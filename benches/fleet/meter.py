@@ -99,7 +99,7 @@ def metered(
     used = {name: now - before[name] for name, now in counters(cluster, clients, drivers).items()}
     cost.seconds, cost.network_bytes = used["seconds"], used["network"]
     cost.cpu = {role: used[role] for role in ROLES if role in used}
-    cost.busy, cost.runnable = 1 - used["idle"] / max(1, used["ticks"]), statistics.mean(runnable)
+    cost.busy, cost.runnable = (1 - used["idle"] / max(1, used["ticks"]), statistics.mean(runnable))
     if cluster.metric(leader, "term_number") == term:
         cost.cpu["leader"] = leader_cpu
         after = received(cluster.address(leader), clients)

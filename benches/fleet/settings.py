@@ -11,6 +11,9 @@ class Settings:
     mounts: int
     seed: int
     rows: list[str]
+    files: int
+    # The directory that keeps generated volumes, or empty.
+    keep: str
 
     def scaled(self, full_size: int, least: int = 1) -> int:
         return max(least, round(full_size * self.scale))

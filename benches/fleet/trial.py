@@ -13,23 +13,27 @@ from comparison.errors import Failure
 from comparison.systems import ENVIRONMENT
 
 from .bench import Bench
-from .report import Result
+from .report import Result, render
 from .rows import ROWS
 from .settings import Settings
 
+# More than the longest patience of a row, which is that of `fsck`.
+ROW_SECONDS_MAX = 720
+
 
 def give_up(*_: object) -> None:
-    raise TimeoutError("the row did not finish in time")
+    raise Failure("the row did not finish in time")
 
 
 def run_row(name: str, bench: Bench) -> Result:
     result = Result()
     try:
-        signal.alarm(bench.settings.scaled(1800, least=600))
+        signal.alarm(bench.settings.scaled(ROW_SECONDS_MAX, least=ROW_SECONDS_MAX))
         with bench.cleanup:
             ROWS[name].run(bench, result)
     except Exception as error:  # noqa: BLE001 (No row may stop the others.)
-        if not isinstance(error, Failure):
+        # An error of the cleanup would otherwise hide the one that caused it.
+        if error.__context__ or not isinstance(error, Failure):
             traceback.print_exc()
         result.errors.append(str(error) or repr(error))
     finally:
@@ -51,7 +55,8 @@ def main() -> None:
         result = run_row(name, bench)
         result.write(Path(f"{name}.result"))
         took = time.monotonic() - began
-        print(f"    {result.verdict} after {took:.0f} s:", result.measured, *result.errors[:1])
+        print(f"    {result.verdict} after {took:.0f} s\n")
+        print(render({name: result}, ROWS), flush=True)
 
 
 if __name__ == "__main__":

@@ -19,6 +19,9 @@ class Worker:
         self.home = f"{top}/{client.name}"
         self.counter = f"{top}/counters/{counter or client.name}"
         self.logged = ""
+        self.lines = 0
+        # Those whose close returned before the commit. Only library clients can tell.
+        self.deferred_lines = 0
         self.published: dict[str, int] = {}
         self.increments = 0
 
@@ -28,8 +31,9 @@ class Worker:
 
     def log(self) -> None:
         line = f"{self.client.name} has a loss of {self.choice.random():.6f}\n"
-        self.client.call("append", f"{self.home}/log", line)
+        self.deferred_lines += bool(self.client.call("append", f"{self.home}/log", line))
         self.logged += line
+        self.lines += 1
 
     def publish(self, size: int = CHECKPOINT_BYTES) -> None:
         path = f"{self.top}/checkpoints/{self.client.name}-{len(self.published)}"

@@ -3,11 +3,25 @@
 from ..report import Row
 from . import cache, churn, join, maintenance, quota, sizing, traffic
 
-# Memory is measured while a cluster is new, and compaction before clients leave sparse segments.
+# The rows before `files` need no large volume, and those after `join` add its followers.
+# Compaction is measured before clients leave sparse segments.
 # The removal is last, because it may still be running when its row gives up.
 ROWS = {
     "clients": Row(sizing.clients, "Cost of an idle client", "None"),
+    "memory": Row(sizing.memory, "Leader memory, 1,000 clients that cache 500,000 files", "1 GiB"),
+    "publish": Row(
+        traffic.publish,
+        "Leader traffic for each file when all clients publish into one directory",
+        "Does not grow with the clients",
+    ),
+    "quota": Row(quota.run, "Usable share of a quota beside many loggers", "95% with 1,000"),
     "files": Row(sizing.files, "Cost of a file", "None", needs_clients=False),
+    "join": Row(
+        join.run,
+        "An empty node joins, and is killed during the transfer",
+        "The transfer resumes",
+        needs_clients=False,
+    ),
     "compact": Row(
         maintenance.compact,
         "Compacting one segment",
@@ -20,25 +34,12 @@ ROWS = {
         "20M files in 5 minutes and 1 GiB",
         needs_clients=False,
     ),
-    "memory": Row(sizing.memory, "Leader memory, 1,000 clients that cache 500,000 files", "1 GiB"),
     "opens": Row(traffic.opens, "Leader traffic for a shuffled open", "Under 1 KB at 20M files"),
-    "publish": Row(
-        traffic.publish,
-        "Leader traffic for each file when all clients publish into one directory",
-        "Does not grow with the clients",
-    ),
-    "quota": Row(quota.run, "Usable share of a quota beside many loggers", "95% with 1,000"),
     "cache": Row(cache.run, "Bytes read again after a leader change or another host's scan", "0"),
     "churn": Row(
         churn.run,
         "1,000 clients, a death every 5 s, a leader change every 20 s",
         "No error; unrelated locks, renames and snapshots within 2 s, apart from the election",
-    ),
-    "join": Row(
-        join.run,
-        "An empty node joins, and is killed during the transfer",
-        "The transfer resumes",
-        needs_clients=False,
     ),
     "rmr": Row(
         maintenance.rmr, "`rmr`, until the inodes are freed", "20,000 files/s", needs_clients=False

@@ -149,6 +149,7 @@ def run(bench: Bench, result: Result) -> None:
         time.sleep(seconds)
     cost.count = len(job.timeline.spans["step"])
     result.figures = {
+        "Files in the volume": job.dataset.files,
         "Deaths": sum(it.client.is_dead for it in victims),
         "Leader changes": len(job.timeline.spans["election"]),
         "Raft terms": cluster.metric(cluster.leader(), "term_number") - term,
@@ -156,7 +157,7 @@ def run(bench: Bench, result: Result) -> None:
     }
     judge(job.timeline, len(workers), result)
 
-    readers = bench.library_clients(cluster, 8)
+    readers = bench.library_clients(cluster, 32)
     verify(workers + victims, readers)
     for number in range(job.snapshots):
         readers[0].verify(f".snapshots/s{number}/file", TOP.encode())

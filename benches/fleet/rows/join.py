@@ -1,20 +1,18 @@
 """An empty node joins the large cluster, and is killed while it receives the Raft snapshot."""
 
-import shutil
-
 from comparison.errors import Failure
 from comparison.processes import Servers
 
 from ..bench import Bench
-from ..cluster import Cluster
 from ..report import Result
 from ..tasks import until
 
-NEW = 4
+# It stays, as the first follower of the later rows.
+NEW = 2
 
 
 def run(bench: Bench, result: Result) -> None:
-    site = bench.large()
+    site = bench.loaded()
     cluster, leader = site.cluster, site.cluster.leader()
     size = cluster.state_bytes(leader)
     before = {it: cluster.metric(leader, f"snapshot_{it}_bytes_total") for it in ("sent", "reused")}
@@ -23,7 +21,6 @@ def run(bench: Bench, result: Result) -> None:
         return cluster.metric(leader, f"snapshot_{how}_bytes_total") - before[how]
 
     cluster.start(NEW)
-    bench.cleanup.callback(remove, cluster)
     command = Servers()
     with bench.measure(cluster, result.costs, "Send a file's metadata", site.dataset.files) as cost:
         words = ("raft", "add", cluster.url, NEW, cluster.address(NEW))
@@ -33,7 +30,7 @@ def run(bench: Bench, result: Result) -> None:
         def is_due() -> bool:
             return transferred("sent") > size / 3 or adding.poll() is not None
 
-        until(is_due, "a third of the snapshot", 300, every=0.01)
+        until(is_due, "a third of the snapshot", 300, every=0.05)
         cluster.kill(NEW)
         interrupted = transferred("sent")
         cluster.start(NEW)
@@ -49,15 +46,6 @@ def run(bench: Bench, result: Result) -> None:
     }
     cluster.verify_replicas()
     if not 0 < interrupted < sent:
-        raise Failure("the node joined without a transfer to interrupt; use a larger SCALE")
+        raise Failure("the node joined without a transfer to interrupt; use a larger volume")
     measured = f"Joined in {cost.seconds:.0f} s, with {reused / 1e6:,.0f} of"
     result.judge(reused >= 0.9 * interrupted, f"{measured} {interrupted / 1e6:,.0f} MB reused")
-
-
-def remove(cluster: Cluster) -> None:
-    try:
-        if any(it["node"] == NEW for it in cluster.command("raft", "status", cluster.url)["nodes"]):
-            cluster.command("raft", "remove", cluster.url, NEW)
-    finally:
-        cluster.kill(NEW)
-        shutil.rmtree(cluster.directory(NEW))

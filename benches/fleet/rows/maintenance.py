@@ -96,16 +96,11 @@ def rmr(bench: Bench, result: Result) -> None:
     inodes = files + len(site.dataset.old) + 1
     cluster.settle()
     point = bench.mount(cluster, "--no-bgjob").point
-
-    def used_inodes() -> int:
-        (volume,) = cluster.command("status", cluster.volume)["volumes"]
-        return int(volume["used_inodes"])
-
-    before, names = used_inodes(), set(os.listdir(point))
+    before, names = cluster.used("inodes"), set(os.listdir(point))
     deadline = time.monotonic() + PATIENCE * files / REMOVED_PER_SECOND + SPARE_SECONDS
     with bench.measure(cluster, result.costs, "Remove a file") as cost:
         cluster.command("rmr", cluster.volume, "/old")
-        while (freed := before - used_inodes()) < inodes and time.monotonic() < deadline:
+        while (freed := before - cluster.used("inodes")) < inodes and time.monotonic() < deadline:
             # Each poll starts a process, so they are rare until the end is near.
             time.sleep(max(0.1, (inodes - freed) / REMOVED_PER_SECOND / 10))
     cost.count = min(freed, files)
@@ -114,4 +109,5 @@ def rmr(bench: Bench, result: Result) -> None:
     result.judge(freed >= inodes and rate >= REMOVED_PER_SECOND, measured)
     expect("the number of other inodes that were freed", max(0, freed - inodes), 0)
     expect("the root directory", set(os.listdir(point)), names - {"old"})
-    cluster.verify_replicas()
+    if freed >= inodes:
+        cluster.verify_replicas()

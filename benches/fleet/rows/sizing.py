@@ -17,7 +17,7 @@ SAMPLE_FILES = 10_000
 
 
 def clients(bench: Bench, result: Result) -> None:
-    cluster, count = bench.small().cluster, bench.settings.clients
+    cluster, count = bench.empty(), bench.settings.clients
     cluster.settle()
     leader = cluster.nodes[cluster.leader()].pid
     with bench.measure(cluster, result.costs, "A second without clients", 2) as alone:
@@ -25,8 +25,10 @@ def clients(bench: Bench, result: Result) -> None:
     before = memory_mib(leader, "RssAnon")
     with bench.measure(cluster, result.costs, "Connect a client", count):
         hosts = {it.pid for it in bench.library_clients(cluster, count)}
+    rounds = cluster.metric(cluster.leader(), "read_index_seconds_count")
     with bench.measure(cluster, result.costs, "A second of an idle client") as idle:
         time.sleep(IDLE_SECONDS)
+    rounds = cluster.metric(cluster.leader(), "read_index_seconds_count") - rounds
     idle.count = count * idle.seconds
     kib = (memory_mib(leader, "RssAnon") - before) * 1024 / count
     cpu = (idle.leader_cpu() / idle.seconds - alone.leader_cpu() / alone.seconds) * 1e6 / count
@@ -34,6 +36,7 @@ def clients(bench: Bench, result: Result) -> None:
     result.figures = {
         "Leader memory per client, KiB": kib,
         "Leader CPU per idle client, µs/s": cpu,
+        "Quorum rounds per second, which all clients share": rounds / idle.seconds,
         "Memory of an idle library client, KiB": own_kib,
         "Memory of an idle mount, KiB": memory_mib(bench.mount(cluster).pid, "RssAnon") * 1024,
     }
@@ -41,17 +44,17 @@ def clients(bench: Bench, result: Result) -> None:
 
 
 def files(bench: Bench, result: Result) -> None:
-    site = bench.large()
+    site = bench.loaded()
     count = site.dataset.files
     disk = site.cluster.state_bytes(1) / count
-    peak = memory_mib(site.cluster.nodes[1].pid, "VmHWM")
+    peak = site.load_peak_mib
     result.costs.append(site.load)
     result.figures = {"Disk per file and node, bytes": disk, "Peak memory of the node, MiB": peak}
     result.judge(True, f"{disk:.0f} bytes of disk each, and {peak:.0f} MiB for all {count:,}")
 
 
 def memory(bench: Bench, result: Result) -> None:
-    sessions, cached = bench.settings.clients, bench.settings.scaled(500_000, least=SAMPLE_FILES)
+    sessions, cached = (bench.settings.clients, bench.settings.scaled(500_000, least=SAMPLE_FILES))
 
     def fill(count: int, every: int) -> int:
         sizes = ("--clients", sessions, "--files", count, "--every", every)

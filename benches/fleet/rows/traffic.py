@@ -1,6 +1,5 @@
 """The bytes that the leader sends for shuffled opens and for published checkpoints."""
 
-import itertools
 import random
 import time
 from functools import partial
@@ -12,14 +11,12 @@ from ..report import Result
 from ..tasks import each
 from ..worker import Worker, verify
 
-READING_SECONDS = 10
+FLEET_OPENS = 30_000
 # A client prefetches only directories that it returns to. One mount therefore stays in a million
 # files, which are still more than it can cache.
 MOUNT_DIRECTORIES = 2000
 WARM_UP_OPENS_PER_DIRECTORY = 4
 MOUNT_OPENS = 2000
-# These make a new client prefetch a page of /data, which a short measurement would not amortize.
-FIRST_OPENS = 4
 FILES_PER_CLIENT = 3
 # A client reads a larger file back from the leader ten seconds later, to move it to the bucket.
 # Only the measurement with many clients would last long enough to include that.
@@ -32,31 +29,28 @@ GROWTH_MAX = 1.5
 
 def opens(bench: Bench, result: Result) -> None:
     site, settings = bench.large(), bench.settings
-    cluster, choice, reads = site.cluster, random.Random(settings.seed), itertools.count()
+    cluster, choice = site.cluster, random.Random(settings.seed)
 
     def read(client: Client, directories: range) -> None:
         site.dataset.read_one(client, choice, directories)
 
-    def read_until(deadline: float, client: Client) -> None:
-        while time.monotonic() < deadline:
+    def read_many(client: Client) -> None:
+        for _ in range(opens_each):
             read(client, site.dataset.data)
-            next(reads)
 
-    (mount,), some = bench.mount_clients(cluster, 1), site.dataset.data[:MOUNT_DIRECTORIES]
+    (mount,), some = (bench.mount_clients(cluster, 1), site.dataset.data[:MOUNT_DIRECTORIES])
     for _ in range(WARM_UP_OPENS_PER_DIRECTORY * len(some)):
         read(mount, some)
     with bench.measure(cluster, result.costs, "Read a file, one mount", MOUNT_OPENS) as one:
         for _ in range(MOUNT_OPENS):
             read(mount, some)
     clients = bench.fleet(cluster)
-    with bench.measure(cluster, result.costs, "Read a first file", FIRST_OPENS * len(clients)):
-        for _ in range(FIRST_OPENS):
-            each(partial(read, directories=site.dataset.data), clients)
+    opens_each = max(1, FLEET_OPENS // len(clients))
     idle = idle_bytes_per_second(bench, cluster)
     with bench.measure(cluster, result.costs, f"Read a file, {len(clients):,} clients") as many:
-        each(partial(read_until, time.monotonic() + READING_SECONDS), clients)
-    many.count = next(reads)
-    alone, together = one.sent() / one.count, (many.sent() - idle * many.seconds) / many.count
+        each(read_many, clients)
+    many.count = opens_each * len(clients)
+    alone, together = (one.sent() / one.count, (many.sent() - idle * many.seconds) / many.count)
     result.figures = {"Bytes per open, one mount": alone, "Bytes per open, all clients": together}
     result.judge(
         max(alone, together) < 1000,
@@ -66,8 +60,8 @@ def opens(bench: Bench, result: Result) -> None:
 
 
 def publish(bench: Bench, result: Result) -> None:
-    cluster, settings = bench.small().cluster, bench.settings
-    readers = bench.library_clients(cluster, 4)
+    cluster, settings = bench.empty(), bench.settings
+    readers = bench.library_clients(cluster, 16)
     mounts = max(1, settings.mounts // 10)
     libraries = max(PUBLISHERS_MIN, settings.clients // 10)
     few = bench.mount_clients(cluster, mounts) + bench.library_clients(cluster, libraries)
