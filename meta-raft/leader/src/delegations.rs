@@ -1,7 +1,9 @@
 //! Finds the delegations in a tree from their index, so that work on the tree waits for no other.
 
+pub(crate) mod entries;
+
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Ino, VolumeId};
@@ -18,7 +20,7 @@ use crate::recalls::Returned;
 /// Entries of the index that are read before others get the thread.
 const PAGE: usize = 256;
 
-/// A file is looked for among this many entries of a directory, which takes a few milliseconds.
+/// This many entries of a directory are read at once, which takes a few milliseconds.
 const NEWEST_MAX: usize = 4096;
 
 /// How often a wait looks for sessions whose lease has ended.
@@ -40,6 +42,8 @@ pub(crate) struct Trees {
     /// The sorted inodes of the newest entries, by directory.
     newest: HashMap<u64, Vec<u64>>,
     entries_read: usize,
+    /// The files that are outside if an older entry of their parent names them, with that parent.
+    doubtful: HashMap<u64, u64>,
 }
 
 impl Trees {
@@ -50,6 +54,7 @@ impl Trees {
             is_inside,
             newest: HashMap::new(),
             entries_read: 0,
+            doubtful: HashMap::new(),
         }
     }
 
@@ -107,7 +112,11 @@ impl Trees {
                 unknown.insert(inos)
             }
         };
-        Ok(inos.binary_search(&attr.ino).is_ok())
+        let is_found = inos.binary_search(&attr.ino).is_ok();
+        if !is_found && inos.len() == NEWEST_MAX {
+            self.doubtful.insert(attr.ino, attr.parent);
+        }
+        Ok(is_found)
     }
 }
 
@@ -128,11 +137,13 @@ pub(crate) struct Delegation {
 }
 
 impl VolumeSessions {
-    /// The indexed delegations in the trees at `tops`. For a file, that of its directory counts too.
+    /// The indexed delegations that matter in the trees at `tops`. For a file, that of its
+    /// directory counts too.
     pub(crate) async fn delegations(
         &self,
         whose: Whose,
         tops: &[u64],
+        matters: fn(&Delegation) -> bool,
     ) -> Result<Vec<Delegation>, Corruption> {
         let only = match whose {
             Whose::Only(session) => Some(session),
@@ -149,6 +160,7 @@ impl VolumeSessions {
                     .map(|it| it.parent),
             );
         }
+        let are_files = covering.len() == tops.len();
         let mut after: Option<Claim> = None;
         loop {
             after = self.records.snapshot_view(|view| {
@@ -157,6 +169,8 @@ impl VolumeSessions {
                 for claim in page.iter().filter(|it| whose != Whose::AllBut(it.session)) {
                     let kind = if covering.contains(&claim.ino) {
                         Some(FileKind::Directory)
+                    } else if are_files && !tops.contains(&claim.ino) {
+                        None
                     } else {
                         trees.find(view, claim.ino)?.map(|attr| attr.kind())
                     };
@@ -175,10 +189,54 @@ impl VolumeSessions {
                 Ok::<_, Corruption>(page.get(PAGE - 1).copied())
             })?;
             if after.is_none() {
-                return Ok(all);
+                all.retain(matters);
+                return self.without_outsiders(all, &trees, matters).await;
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Drops the doubtful files of silent sessions that an older entry shows to be outside. For a
+    /// session that responds, a needless recall costs less than the search.
+    async fn without_outsiders(
+        &self,
+        all: Vec<Delegation>,
+        trees: &Trees,
+        matters: fn(&Delegation) -> bool,
+    ) -> Result<Vec<Delegation>, Corruption> {
+        let (mut kept, now) = (Vec::new(), Instant::now());
+        let mut by_parent: BTreeMap<u64, Vec<Delegation>> = BTreeMap::new();
+        for held in all {
+            if let Some(parent) = trees.doubtful.get(&held.ino)
+                && self.soft().has_lapsed(held.session, self.lease, now)
+            {
+                by_parent.entry(*parent).or_default().push(held);
+            } else {
+                kept.push(held);
+            }
+        }
+        self.bookmarks.make_room();
+        for (parent, mut files) in by_parent {
+            loop {
+                let more = self.records.snapshot_view(|view| {
+                    // The search must not outlast the revocation that it saves waiting for.
+                    while let Some(mut file) = files.pop() {
+                        file.stands = query::holds(view, self.id, Ino(file.ino))?[0].is_some();
+                        if matters(&file) {
+                            files.push(file);
+                            break;
+                        }
+                    }
+                    self.bookmarks.search(view, self.id, parent, &mut files)
+                })?;
+                tokio::task::yield_now().await;
+                if !more {
+                    break;
+                }
+            }
+            kept.append(&mut files);
+        }
+        Ok(kept)
     }
 
     /// Waits for the sessions that were asked to return all directories, but not for a silent one
@@ -232,9 +290,9 @@ impl Bystanders {
         }
         for session in lapsed {
             let held = volume
-                .delegations(Whose::Only(session), &[self.top])
+                .delegations(Whose::Only(session), &[self.top], self.matters)
                 .await?;
-            if !held.iter().any(self.matters) {
+            if held.is_empty() {
                 awaited.retain(|it| it.0 != session);
             }
         }

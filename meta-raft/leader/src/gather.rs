@@ -68,7 +68,11 @@ pub async fn store_for_copy(
         let mut left = volume.soft().unstored_among(call, wanted, now);
         let fails = left.iter().any(|(_, mount)| mount.files > 0);
         if !fails {
-            bystanders.remove_from(volume, &mut left).await?;
+            // The search of a large directory continues in the next request.
+            let removing = bystanders.remove_from(volume, &mut left);
+            if let Ok(removed) = tokio::time::timeout_at(until.into(), removing).await {
+                removed?;
+            }
         }
         if left.is_empty() || fails || now >= until {
             let (sessions, unstored) = left.into_iter().unzip();

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::Records;
 use crate::allowance::Allowances;
+use crate::delegations::entries::Bookmarks;
 use crate::grace::Grace;
 use crate::interest::StreamId;
 use crate::observer::{AppliedItem, ApplyObserver};
@@ -68,6 +69,7 @@ pub struct VolumeSessions {
     pub(crate) reap_wanted: AtomicBool,
     /// There may be erasures or tree removals to go on with.
     pub(crate) work_wanted: AtomicBool,
+    pub(crate) bookmarks: Bookmarks,
     /// Seq at the last beat.
     pub beaten: AtomicU64,
     /// Sessions that this leader began, of a mirror.
@@ -341,6 +343,7 @@ impl Hub {
             lease: self.shared.timings.lease,
             reap_wanted: AtomicBool::new(false),
             work_wanted: AtomicBool::new(false),
+            bookmarks: Bookmarks::default(),
             beaten: AtomicU64::new(0),
             admitted: AtomicU64::new(1),
             older_sessions: Mutex::new(known.into_iter().collect()),

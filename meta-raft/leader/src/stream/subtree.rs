@@ -52,7 +52,7 @@ impl SessionStream {
                     let mut inos = records.snapshot_view(|view| self.open_below(view, &tops))?;
                     let indexed = self
                         .volume
-                        .delegations(Whose::AllBut(self.session), &tops)
+                        .delegations(Whose::AllBut(self.session), &tops, |it| it.stands)
                         .await?;
                     inos.extend(indexed.iter().map(|it| it.ino));
                     inos
@@ -78,9 +78,15 @@ impl SessionStream {
         if !volume.soft().has_other_holders(session) {
             return Ok(());
         }
-        let held = volume.delegations(Whose::AllBut(session), tops).await?;
-        let counts = |it: &&Delegation| it.stands && (it.is_directory || all == ALL_HOLDS);
-        let holders: HashSet<u64> = held.iter().filter(counts).map(|it| it.session).collect();
+        let matters: fn(&Delegation) -> bool = if all == ALL_HOLDS {
+            |it| it.stands
+        } else {
+            |it| it.stands && it.is_directory
+        };
+        let held = volume
+            .delegations(Whose::AllBut(session), tops, matters)
+            .await?;
+        let holders: HashSet<u64> = held.iter().map(|it| it.session).collect();
         let waits = volume
             .soft()
             .recall_from(session, all, |it| holders.contains(&it));

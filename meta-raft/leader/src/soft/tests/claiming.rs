@@ -385,6 +385,41 @@ fn a_file_stays_in_its_tree_when_its_link_elsewhere_is_removed() {
 }
 
 #[tokio::test]
+async fn an_old_file_of_a_dead_session_in_a_large_directory_is_in_no_other_tree() {
+    let mut log = Log::new(meta_core::claims::CORE_LEVEL);
+    let [top, parent] = ["a", "b"].map(|name| log.make(1, name, FileKind::Directory));
+    let [ino, unrelated] = [top, parent].map(|it| log.make(it, "file", FileKind::File));
+    let filler = log.make(parent, "filler", FileKind::File);
+    for (name, ino) in [ino].into_iter().chain([filler; 5000]).enumerate() {
+        let name = name.to_string().into();
+        log.run(Op::Link(v1::Link { ino, parent, name }));
+    }
+    log.run(Op::Unlink(v1::Unlink {
+        parent,
+        name: "0".into(),
+        directory: false,
+    }));
+    let session = log.sessions[0];
+    log.run(Op::Hold(v1::Hold {
+        session,
+        inos: vec![ino, unrelated],
+        ..Default::default()
+    }));
+    let (_hub, volume) = log.lead();
+    let whose = crate::delegations::Whose::Only(session);
+    // The second search begins at the bookmarks of the first.
+    for (top, inside) in [
+        (top, vec![ino]),
+        (top, vec![ino]),
+        (1, vec![ino, unrelated]),
+        (filler, vec![]),
+    ] {
+        let held = volume.delegations(whose, &[top], |_| true).await.unwrap();
+        assert_eq!(Vec::from_iter(held.iter().map(|it| it.ino)), inside);
+    }
+}
+
+#[tokio::test]
 async fn work_on_a_tree_waits_only_for_dead_sessions_with_a_delegation_there() {
     let mut log = Log::new(meta_core::claims::CORE_LEVEL);
     let [used, unrelated] = ["a", "b"].map(|name| log.make(1, name, FileKind::Directory));
