@@ -1,6 +1,6 @@
 //! Gives the volumes turns at reaping, erasing ranges, removing trees and counting for quotas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -26,6 +26,9 @@ pub(super) const COMMANDS_AT_ONCE: usize = 4;
 
 // A turn reaps all orphans that the turn before it has made.
 const _: () = assert!(ENTRIES_PER_STEP + DIRECTORIES_PER_STEP < INODES_PER_COMMAND);
+
+/// The trees of a volume that take turns. A node can skip the tombstones of only so many removals.
+const TREES_AT_ONCE: usize = 8;
 
 /// A volume waits this long before its first turn, so that one look serves many commands.
 const GATHER: Duration = Duration::from_millis(20);
@@ -174,8 +177,12 @@ impl Turn<'_> {
         if ops.is_empty() {
             return Ok(false);
         }
-        // Otherwise orphans would pile up, and a file that is unlinked now would wait behind them.
-        ops.retain(|op| !(reaper_is_behind && matches!(op, Op::RemoveTreeStep(_))));
+        if reaper_is_behind {
+            // Otherwise orphans would pile up, and a newly unlinked file would wait behind them.
+            ops.retain(|op| !matches!(op, Op::RemoveTreeStep(_)));
+        } else {
+            cursors.pass_turn();
+        }
         // An earlier leader may still serve reads to sessions whose lease has not run out.
         self.volume.caches_known().await;
         let replies = join_all(ops.iter().map(|op| self.propose(op.clone(), &[]))).await;
@@ -211,9 +218,10 @@ impl Turn<'_> {
 struct Cursors {
     /// The inode whose erasure has finished last.
     erased: u64,
-    /// The last tree removal that has finished. Later ones have higher numbers.
-    removed: u64,
-    removing: Option<u64>,
+    /// The last tree removal that has been looked for. Later ones have higher numbers.
+    admitted: u64,
+    /// The unfinished ones up to there, in the order of their turns.
+    removing: VecDeque<u64>,
     /// The directory whose quota is being counted.
     counting: Option<Ino>,
 }
@@ -231,17 +239,12 @@ impl Cursors {
                 .map(|Ino(ino)| Op::EraseStep(v1::EraseStep { ino })),
         );
 
-        let mut count = COMMANDS_AT_ONCE;
-        if self.removing.is_none() {
-            self.removing = query::intents(view, volume, self.removed, 1)?
-                .pop()
-                .map(|it| it.id);
-            // Many trees need only one step.
-            count = 1;
-        }
-        if let Some(intent) = self.removing {
-            let step = Op::RemoveTreeStep(v1::RemoveTreeStep { intent });
-            ops.extend(std::iter::repeat_n(step, count));
+        let next = self.removing.front().copied();
+        // Many trees need only one step.
+        let admitted = self.admit(view, volume)?;
+        let intents = admitted.into_iter().chain(next.into_iter().cycle());
+        for intent in intents.take(COMMANDS_AT_ONCE) {
+            ops.push(Op::RemoveTreeStep(v1::RemoveTreeStep { intent }));
         }
 
         if self.counting.is_none() {
@@ -255,10 +258,29 @@ impl Cursors {
         Ok(ops)
     }
 
+    /// Lets the next tree removal take turns with the others, if there is room for it.
+    fn admit(&mut self, view: &impl View, volume: VolumeId) -> Result<Option<u64>, Corruption> {
+        let newest = query::counters(view, volume)?.next_intent.saturating_sub(1);
+        if self.removing.len() == TREES_AT_ONCE {
+            return Ok(None);
+        }
+        let found = query::intents(view, volume, self.admitted, 1)?
+            .pop()
+            .map(|it| it.id);
+        self.admitted = found.unwrap_or(self.admitted.max(newest));
+        self.removing.extend(found);
+        Ok(found)
+    }
+
+    fn pass_turn(&mut self) {
+        let served = self.removing.pop_front();
+        self.removing.extend(served);
+    }
+
     fn finished(&mut self, op: &Op) {
         match op {
             Op::EraseStep(step) => self.erased = step.ino,
-            Op::RemoveTreeStep(step) => (self.removed, self.removing) = (step.intent, None),
+            Op::RemoveTreeStep(step) => self.removing.retain(|it| *it != step.intent),
             Op::QuotaStep(step) if step.directory != 0 => self.counting = None,
             _ => {}
         }
@@ -293,6 +315,20 @@ mod tests {
         );
         cursors.finished(&step(1));
         assert_eq!(cursors.steps(&both, VOLUME), Ok(vec![step(2)]));
+    }
+
+    #[test]
+    fn a_small_tree_is_removed_while_a_huge_one_is_unfinished() {
+        let step = |intent| Op::RemoveTreeStep(v1::RemoveTreeStep { intent });
+        let both = records(&[1, 2].map(|intent| keys::remove_tree(VOLUME, intent, Ino(9))));
+        let mut cursors = Cursors::default();
+        for turn in [vec![1], vec![2, 1, 1, 1], vec![2; 4], vec![1; 4]] {
+            let steps = Vec::from_iter(turn.into_iter().map(step));
+            assert_eq!(cursors.steps(&both, VOLUME), Ok(steps));
+            cursors.pass_turn();
+        }
+        cursors.finished(&step(2));
+        assert_eq!(cursors.steps(&both, VOLUME), Ok(vec![step(1); 4]));
     }
 
     #[test]
