@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use blockstore::AgeKey;
 use futures::StreamExt;
@@ -287,6 +288,7 @@ fn apply(
 ) -> Result {
     let wanted = |it: Point| it.position <= plan.end.position && it.time <= plan.end.time;
     while let Some(input) = inputs.blocking_recv() {
+        let began = Instant::now();
         match input {
             Input::Part(name, file) => {
                 for piece in &file.pieces {
@@ -308,6 +310,11 @@ fn apply(
                     return Err(Error::damage(format!("the file {name} lacks entries")));
                 }
             }
+        }
+        // A slow disk or a busy machine lengthens the rest too. Once the channel is closed, the
+        // replay is nearly done or has been cancelled.
+        if replica.is_beside_node() && !inputs.is_closed() {
+            std::thread::sleep(began.elapsed());
         }
     }
     Ok(())

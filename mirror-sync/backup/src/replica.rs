@@ -133,6 +133,11 @@ impl Replica {
         Ok(self.records.write(records)?)
     }
 
+    /// Whether it shares its machine with a node, which is what space is spared for.
+    pub(crate) fn is_beside_node(&self) -> bool {
+        self.spare > 0
+    }
+
     /// The moment that the records are of.
     pub fn at(&self) -> Point {
         self.at
