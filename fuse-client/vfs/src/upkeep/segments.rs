@@ -36,6 +36,28 @@ const SPARSE: u32 = 256;
 /// Segments that are looked up together, which leaves most of the session's requests to programs.
 const LOOKUPS: usize = 16;
 
+/// Within a search, the rest after a turn is this many times as long as the turn took.
+const SEARCH_REST_FACTOR: u32 = 20;
+
+/// What a turn at compacting leaves to do.
+#[derive(Clone, Copy)]
+enum Left {
+    Nothing,
+    /// The search has not reached the volume's last segment.
+    Search,
+    Work,
+}
+
+impl Left {
+    fn rest(self, took: Duration, shortest: Duration, longest: Duration) -> Duration {
+        match self {
+            Self::Nothing => longest,
+            Self::Search => (took * SEARCH_REST_FACTOR).clamp(shortest, longest),
+            Self::Work => shortest,
+        }
+    }
+}
+
 /// Those of `ids` that exist, and of which at most `live_percent_max` is live.
 async fn still_sparse(
     session: &Session,
@@ -174,11 +196,11 @@ impl Upkeep {
             if sweeps {
                 unswept = Duration::ZERO;
             }
+            let began = Instant::now();
             let turn = self.compact_some(&options, &mut sightings, sweeps);
             wait = match self.unless_stopped(turn).await {
                 None => return,
-                Some(Ok(true)) => sightings.settle,
-                Some(Ok(false)) => options.pause,
+                Some(Ok(left)) => left.rest(began.elapsed(), sightings.settle, options.pause),
                 Some(Err(error)) => {
                     // Left for the next turn, perhaps another mount's.
                     tracing::debug!(%error, "compaction ended early");
@@ -191,13 +213,13 @@ impl Upkeep {
         }
     }
 
-    /// One turn at compacting. Whether the next one is to follow without a pause.
+    /// One turn at compacting.
     async fn compact_some(
         &self,
         options: &CompactionOptions,
         sightings: &mut Sightings,
         sweeps: bool,
-    ) -> Result<bool, CompactError> {
+    ) -> Result<Left, CompactError> {
         let session = self.cx.session();
         let ask = Ask::TakeSparse(v1::TakeSparse {
             segments_max: SPARSE,
@@ -230,8 +252,13 @@ impl Upkeep {
         if sparse.leased && sweeps {
             self.sweep_inline(&compactor).await;
         }
+        let left = |has_work: bool| match (has_work, sparse.more) {
+            (true, _) => Left::Work,
+            (false, true) => Left::Search,
+            (false, false) => Left::Nothing,
+        };
         if chosen.is_empty() {
-            return Ok(sightings.unsettled);
+            return Ok(left(sightings.unsettled));
         }
         let done = compactor.compact(&chosen).await?;
         if done.written_segments > 0 {
@@ -245,7 +272,7 @@ impl Upkeep {
         // Each turn costs a pass over the extents: without a pause only as long as there is much to do.
         let only_met = done.segments == 0 && sightings.unsettled;
         let busy = done.moved_bytes > 0 || sightings.unsettled;
-        Ok(only_met || urgent && busy)
+        Ok(left(only_met || urgent && busy))
     }
 
     /// Moves the inline data that no writer will move, because it has crashed or because the data
@@ -260,5 +287,19 @@ impl Upkeep {
         {
             tracing::debug!(%error, "cannot move inline data to the bucket yet");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unfinished_search_continues_sooner_the_less_it_costs() {
+        let ms = Duration::from_millis;
+        for (took, rest) in [(10, 1000), (200, 4000), (9000, 60_000)] {
+            assert_eq!(Left::Search.rest(ms(took), ms(1000), ms(60_000)), ms(rest));
+        }
+        assert_eq!(Left::Nothing.rest(ms(10), ms(1000), ms(60_000)), ms(60_000));
     }
 }

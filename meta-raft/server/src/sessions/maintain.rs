@@ -262,6 +262,7 @@ fn sparse(
             break;
         }
     }
+    sparse.more = after != SegmentId(0);
     sparse.segments = kept.into_values().collect();
     sparse.segments.sort_unstable_by_key(|segment| segment.id);
     Ok((sparse, after))
