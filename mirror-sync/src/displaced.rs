@@ -3,7 +3,7 @@
 //! A load skips the commands that moved the data, so the nodes cannot keep it as they do in replay.
 //! Workers learn of these segments only after the load, so the leader copies them itself.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use blockstore::{Bucket, StoreError, StoreOptions};
 use futures::future::try_join_all;
@@ -16,10 +16,30 @@ use crate::follow::{Failed, Follower};
 /// Each copy has a whole object in the node's memory.
 const PARALLEL: usize = 4;
 
-/// After this many failures the load starts again, because the source may have replaced a segment
-/// or its credentials. That transfers all metadata, so it must be rare.
-const ATTEMPTS: usize = 60;
 const PAUSE: Duration = Duration::from_secs(2);
+
+/// Why an attempt has failed.
+struct Obstacle {
+    why: String,
+    /// How long to retry before the load starts again, which transfers all metadata.
+    patience: Duration,
+}
+
+impl From<String> for Obstacle {
+    /// The source may have replaced the segment, which only another load shows.
+    fn from(why: String) -> Self {
+        let patience = Duration::from_secs(120);
+        Self { why, patience }
+    }
+}
+
+impl From<StoreError> for Obstacle {
+    /// Another load hardly helps a node that cannot reach a bucket.
+    fn from(error: StoreError) -> Self {
+        let (why, patience) = (error.to_string(), Duration::from_secs(3600));
+        Self { why, patience }
+    }
+}
 
 impl Follower {
     /// Succeeds once the load may end. A reload that an operator has requested may end after a
@@ -28,12 +48,14 @@ impl Follower {
         &mut self,
         load: &v1::MirrorLoadBegin,
     ) -> Result<(), Failed> {
-        let mut tasks = None;
-        for _ in 0..ATTEMPTS {
+        let (mut tasks, mut failing_since) = (None, None);
+        let source_bucket = self.found().and_then(|it| it.second);
+        loop {
             let Some(local) = self.found() else {
                 return Err(Failed::retry("the volume is no longer a mirror"));
             };
-            let Err(why) = self.copy_needed(&local, load, &mut tasks).await else {
+            let copied = self.copy_needed(&local, load, &mut tasks).await;
+            let Err(Obstacle { why, patience }) = copied else {
                 return Ok(());
             };
             if local.mirror.is_some_and(|it| it.reload) {
@@ -44,14 +66,28 @@ impl Follower {
                 );
                 return Ok(());
             }
+            let regions = self.upstream.regions();
+            if regions.source != self.resolved.source || local.second != source_bucket {
+                return Err(Failed::retry("the source or its bucket has changed"));
+            }
             let detail = format!(
                 "cannot copy the objects that replace this mirror's small writes: {why}; \
                  `heliofs mirror reload` continues without them"
             );
+            let since: Instant = *failing_since.get_or_insert_with(|| {
+                tracing::warn!(
+                    volume = self.names.local,
+                    why = detail,
+                    "the mirror is waiting"
+                );
+                Instant::now()
+            });
+            if since.elapsed() >= patience {
+                return Err(Failed::Waiting(detail));
+            }
             self.say("waiting", detail);
             tokio::time::sleep(PAUSE).await;
         }
-        Err(Failed::Waiting(self.says.detail.clone()))
     }
 
     /// `tasks` carries the remaining work from one attempt to the next.
@@ -60,7 +96,7 @@ impl Follower {
         local: &v1::Volume,
         load: &v1::MirrorLoadBegin,
         tasks: &mut Option<Vec<v1::CopyTask>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Obstacle> {
         let (Some(own), Some(source)) = (&local.storage, &load.storage) else {
             return Ok(());
         };
@@ -77,8 +113,7 @@ impl Follower {
         let Some(tasks) = tasks.as_mut().filter(|it| !it.is_empty()) else {
             return Ok(());
         };
-        let buckets = open(own, source, load).await;
-        let buckets = buckets.map_err(|error| error.to_string())?;
+        let buckets = open(own, source, load).await?;
         while !tasks.is_empty() {
             let rest = tasks.len().saturating_sub(PARALLEL);
             let mut copies = Vec::new();
@@ -113,8 +148,7 @@ async fn open(
     Ok(buckets)
 }
 
-async fn copy(buckets: &Buckets, task: &v1::CopyTask) -> Result<(), String> {
-    let copied = copy_one(buckets, task).await;
-    let copied = copied.map_err(|error| error.to_string())?;
-    copied.map_err(|why| format!("segment {}: {why}", task.segment))
+async fn copy(buckets: &Buckets, task: &v1::CopyTask) -> Result<(), Obstacle> {
+    let copied = copy_one(buckets, task).await?;
+    copied.map_err(|why| Obstacle::from(format!("segment {}: {why}", task.segment)))
 }
