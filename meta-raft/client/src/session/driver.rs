@@ -117,11 +117,18 @@ impl Shared {
     async fn successor(&self, pause: Duration) -> (usize, Standing) {
         let at = self.home.lock().0;
         let wrote = self.reign().writes;
+        // If the only cluster has stepped down, the response to a hello says so. Frequent polls
+        // would only burden a new leader while all clients resume.
+        let discovery_pause = if self.regions.has_several() {
+            pause
+        } else {
+            LOOK_PAUSE
+        };
         // Side by side: a dead cluster must not delay the move to one that is already known.
         tokio::select! {
             biased;
             later = successor(&self.regions, at, || self.reign(), pause) => later,
-            never = self.regions.keep_discovering(wrote, pause) => match never {},
+            never = self.regions.keep_discovering(wrote, discovery_pause) => match never {},
         }
     }
 
