@@ -160,11 +160,12 @@ bench-scale: ## Memory and disk of 5 million inodes; others' latencies beside hu
 bench-failover: ## How long creates stand still when the leader is killed, or frozen
 	@benches/failover
 
-bench-fleet: ## 1,000 clients and 20 million files, as root; SCALE=0.1, ONLY="ROW…", FILES=N, KEEP=DIR, OUT=FILE, HELIOFS=PROGRAM, HELIOFS_LOAD=PROGRAM
+bench-fleet: ## 1,000 clients and 20 million files, as root; SCALE=0.1, ONLY="ROW…", FILES=N, KEEP=DIR, LOAD="NAME=VALUE…", NODE_CONFIG=FILE, OUT=FILE, HELIOFS=PROGRAM, HELIOFS_LOAD=PROGRAM
 	@scripts/setup fleet
 	@PYTHONPATH=benches python3 -m fleet $(ONLY) $(if $(SCALE),--scale $(SCALE)) $(if $(MOUNTS),--mounts $(MOUNTS)) \
 		$(if $(SEED),--seed $(SEED)) $(if $(OUT),--out '$(OUT)') $(if $(HELIOFS),--heliofs '$(HELIOFS)') \
-		$(if $(HELIOFS_LOAD),--heliofs-load '$(HELIOFS_LOAD)') $(if $(FILES),--files $(FILES)) $(if $(KEEP),--keep '$(KEEP)')
+		$(if $(HELIOFS_LOAD),--heliofs-load '$(HELIOFS_LOAD)') $(if $(FILES),--files $(FILES)) $(if $(KEEP),--keep '$(KEEP)') \
+		$(addprefix --load ,$(LOAD)) $(if $(NODE_CONFIG),--node-config '$(NODE_CONFIG)')
 
 bench-handoff: ## How long programs wait while a mount is upgraded, or recovers from a crash
 	@benches/handoff

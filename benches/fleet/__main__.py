@@ -20,12 +20,21 @@ from comparison.settings import REPOSITORY
 
 from . import report
 from .rows import ROWS
-from .settings import Settings
+from .settings import LOAD, Settings
 
 DISK_BYTES_PER_FILE = 1000
 # The leader has two connections for each client, and more while they reconnect.
 DESCRIPTORS = 4096
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
+
+
+def load_setting(text: str) -> tuple[str, float]:
+    name, _, value = text.partition("=")
+    if name not in LOAD:
+        raise argparse.ArgumentTypeError(f"{name} is not one of: {' '.join(LOAD)}")
+    if not 0 < float(value) <= 3600:
+        raise argparse.ArgumentTypeError(f"{name} must be above 0 and at most 3600")
+    return name, float(value)
 
 
 def parse() -> argparse.Namespace:
@@ -35,6 +44,10 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--mounts", type=int, help="the FUSE mounts that work beside the clients")
     parser.add_argument("--files", type=int, help="the size of the large volume")
     parser.add_argument("--keep", type=Path, help="a directory that keeps the generated volumes")
+    parser.add_argument(
+        "--load", type=load_setting, action="append", default=[], metavar="NAME=VALUE"
+    )
+    parser.add_argument("--node-config", type=Path, help="a configuration file for all nodes")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--out", type=Path, default=TARGET / "fleet.json", help="the JSON results")
     parser.add_argument("--heliofs", help="a prebuilt heliofs")
@@ -75,12 +88,25 @@ def benchmark(given: argparse.Namespace) -> None:
     if keep:
         os.makedirs(keep, exist_ok=True)
     rows = [name for name in ROWS if name in given.rows or not given.rows]
+    load = LOAD | dict(given.load)
+    node_config = given.node_config.read_text() if given.node_config else ""
     heliofs = provide(given.heliofs, "heliofs", "heliofs")
     clients = ""
     if any(ROWS[name].needs_clients for name in rows):
         clients = provide(given.heliofs_load, "heliofs-benches", "heliofs-load")
     settings = dataclasses.asdict(
-        Settings(heliofs, clients, given.scale, given.mounts, given.seed, rows, given.files, keep)
+        Settings(
+            heliofs,
+            clients,
+            given.scale,
+            given.mounts,
+            given.seed,
+            rows,
+            given.files,
+            keep,
+            load,
+            node_config,
+        )
     )
     setup = {"machine": machine(), "version": programs.version(Path(heliofs)), **settings}
     given.out.parent.mkdir(parents=True, exist_ok=True)
@@ -97,7 +123,9 @@ def benchmark(given: argparse.Namespace) -> None:
             seconds = round(time.monotonic() - began)
             saved = {row: dataclasses.asdict(result) for row, result in results.items()}
             json.dump({"setup": setup, "seconds": seconds, "rows": saved}, out, indent=1)
-            print(f"Scale {given.scale:g}, seed {given.seed}, {seconds} s on {machine()}\n")
+            print(f"Scale {given.scale:g}, seed {given.seed}, {seconds} s on {machine()}")
+            print("Load:", *(f"{key}={value:g}" for key, value in load.items()))
+            print(f"Node settings: {' '.join(node_config.split()) or 'the defaults'}\n")
             print(report.render(results, ROWS))
             logs = given.out.with_suffix(".logs.tar.gz")
             if failed := [row for row, result in results.items() if result.verdict != "met"]:

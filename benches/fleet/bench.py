@@ -106,7 +106,7 @@ class Bench:
             if keep:
                 image.save(Path(name), kept)
         cost, peak_mib = json.loads(Path(name, "load.json").read_text())
-        cluster = Cluster(self.settings.heliofs, name, SITE_PORTS[name])
+        cluster = Cluster(self.settings, name, SITE_PORTS[name])
         return Site(cluster, dataset, Cost(**cost), peak_mib)
 
     def generate(self, name: str, dataset: Dataset, bucket: Path) -> None:
@@ -117,7 +117,7 @@ class Bench:
             with self.mounted(cluster) as mount:
                 (mount.point / SEED_FILE).write_bytes(SEED_DATA)
             cluster.command("dump", cluster.volume, seed)
-        cluster = Cluster(self.settings.heliofs, name, SITE_PORTS[name])
+        cluster = Cluster(self.settings, name, SITE_PORTS[name])
         try:
             with metered(Cost("Load and index a file", dataset.files), cluster) as cost:
                 load(cluster, dataset, seed)
@@ -128,7 +128,7 @@ class Bench:
 
     @contextmanager
     def formatted(self, name: str, bucket: Path) -> Iterator[Cluster]:
-        cluster = Cluster(self.settings.heliofs, name, next(self.ports))
+        cluster = Cluster(self.settings, name, next(self.ports))
         try:
             storage = ("--storage", "file", "--bucket", bucket)
             cluster.command("format", cluster.volume, *storage, "--no-backup")

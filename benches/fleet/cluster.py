@@ -13,6 +13,7 @@ from typing import Any
 from comparison.errors import Failure
 from comparison.processes import Servers, run
 
+from .settings import Settings
 from .tasks import until
 
 NODES = (1, 2, 3)
@@ -43,9 +44,11 @@ def cpu_clock(pid: int) -> float:
 
 
 class Cluster:
-    def __init__(self, program: str, name: str, port: int) -> None:
+    def __init__(self, settings: Settings, name: str, port: int) -> None:
         """Starts the first node. Node N listens on `port` + N."""
-        self.program, self.name, self.port = program, name, port
+        self.program, self.name, self.port = settings.heliofs, name, port
+        self.config = Path(f"{name}.toml").absolute()
+        self.config.write_text(settings.node_config)
         self.url = "helio://" + ",".join(map(self.address, NODES))
         self.volume = f"{self.url}/vol"
         self.servers = Servers()
@@ -68,6 +71,7 @@ class Cluster:
         directory = self.directory(node)
         place = ("--id", node, "--data-dir", directory, "--listen", self.address(node))
         metrics = ("--metrics", f"127.0.0.1:{self.metrics_port(node)}")
+        flags = ("--config", str(self.config), *flags)
         # A scrub would add its CPU time to whichever row runs when it is due.
         command = (self.program, "meta", *place, *metrics, "--scrub-interval", "0s", *flags)
         self.nodes[node] = self.servers.start(directory.name, *command)

@@ -20,7 +20,6 @@ from ..worker import Worker, verify
 
 DEATH_SECONDS = 5
 ELECTION_SECONDS = 20
-STEP_SECONDS = 15
 READS_PER_STEP = 4
 WORKERS_PER_LOCK = 4
 LATENCY_MAX = 2
@@ -116,7 +115,8 @@ class Job:
 
 def run(bench: Bench, result: Result) -> None:
     job, seed = Job(bench.large()), bench.settings.seed
-    cluster = job.cluster
+    cluster, load = job.cluster, bench.settings.load
+    step_seconds = load["step_seconds"]
     seconds = ELECTION_SECONDS * (3 if bench.settings.scale >= 1 else 2)
     probers = bench.mount_clients(cluster, 1) + bench.library_clients(cluster, 1)
     probes = [job.prober(it) for it in probers]
@@ -132,19 +132,19 @@ def run(bench: Bench, result: Result) -> None:
     clients = bench.fleet(cluster)
     locks = len(clients) // WORKERS_PER_LOCK
     workers = [Worker(it, TOP, seed, str(number % locks)) for number, it in enumerate(clients)]
-    each(Worker.prepare, workers + victims)
+    each(Worker.prepare, workers + victims, bench.settings.busy(len(workers + victims)))
 
     term = cluster.metric(cluster.leader(), "term_number")
     label = f"A step: {READS_PER_STEP} reads, a log line, a locked update and a checkpoint"
     with bench.measure(cluster, result.costs, label) as cost, looping(result.errors) as loops:
         for worker in workers:
-            first = worker.choice.random() * STEP_SECONDS
-            loops.start(partial(job.step, worker), STEP_SECONDS, first)
+            first = worker.choice.random() * step_seconds
+            loops.start(partial(job.step, worker), step_seconds, first)
         for number, victim in enumerate(victims):
             loops.start(partial(job.die, victim), seconds, first=number * DEATH_SECONDS)
         for probe in probes:
-            loops.start(probe, every=0.2)
-        loops.start(job.snapshot, every=1)
+            loops.start(probe, every=load["probe_seconds"])
+        loops.start(job.snapshot, every=load["snapshot_seconds"])
         loops.start(job.change_leader, ELECTION_SECONDS, first=ELECTION_SECONDS * 0.4)
         time.sleep(seconds)
     cost.count = len(job.timeline.spans["step"])
@@ -153,7 +153,9 @@ def run(bench: Bench, result: Result) -> None:
         "Deaths": sum(it.client.is_dead for it in victims),
         "Leader changes": len(job.timeline.spans["election"]),
         "Raft terms": cluster.metric(cluster.leader(), "term_number") - term,
-        "Steps that were due": round(len(workers) * seconds / STEP_SECONDS),
+        "Steps that were due": round(len(workers) * seconds / step_seconds),
+        "Steps per second, offered": len(workers) / step_seconds,
+        "Steps per second, completed": cost.count / cost.seconds,
     }
     judge(job.timeline, len(workers), result)
 

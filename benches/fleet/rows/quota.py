@@ -10,9 +10,6 @@ from ..worker import Worker, verify
 
 QUOTA_MIB = 256
 SHARE = 0.95
-# A client keeps its reservation for one to two seconds after a line.
-MOUNT_SECONDS = 0.5
-LIBRARY_SECONDS = 1.5
 # A close that waits for its commit may have reserved nothing, and then shows nothing.
 RESERVING_SHARE_MIN = 0.9
 
@@ -24,26 +21,29 @@ def run(bench: Bench, result: Result) -> None:
     cluster.command("quota", "set", top, "--capacity", f"{QUOTA_MIB}M")
     workers = [Worker(it, top.name, settings.seed) for it in bench.fleet(cluster, "deferring")]
     libraries = workers[settings.mounts :]
-    each(Worker.prepare, workers)
-    each(Worker.log, workers)
+    periods = [settings.load["mount_log_seconds"]] * settings.mounts
+    periods += [settings.load["library_log_seconds"]] * len(libraries)
+    result.figures["Lines per second, offered"] = sum(1 / it for it in periods)
+    for step in (Worker.prepare, Worker.log):
+        each(step, workers, settings.busy(len(workers)))
 
     def await_lines(count: int) -> None:
         wanted = {it: it.lines + count for it in workers}
         until(
             lambda: bool(result.errors) or all(it.lines >= wanted[it] for it in workers),
             "all clients to log",
-            120,
+            120 + count * max(periods),
         )
 
     written = 0
     with looping(result.errors) as loops:
-        for number, worker in enumerate(workers):
-            every = MOUNT_SECONDS if number < settings.mounts else LIBRARY_SECONDS
+        for worker, every in zip(workers, periods, strict=True):
             loops.start(worker.log, every, first=worker.choice.random() * every)
         with bench.measure(cluster, result.costs, "Log a line") as cost:
             before = sum(it.lines for it in workers)
             await_lines(3)
             cost.count = sum(it.lines for it in workers) - before
+        result.figures["Lines per second, completed"] = cost.count / cost.seconds
         logs_mib = cluster.used("bytes") / MIB
         deferred = {it: it.deferred_lines for it in libraries}
         # Beyond the target, the loggers would rightly fail too.
@@ -56,7 +56,7 @@ def run(bench: Bench, result: Result) -> None:
         await_lines(2)
     share = (logs_mib + written) / QUOTA_MIB
     reserving = sum(it.deferred_lines > deferred[it] for it in libraries)
-    result.figures = {
+    result.figures |= {
         "Stored by the writer, MiB": written,
         "Stored by the loggers, MiB": logs_mib,
         "Closes of library clients": sum(it.lines for it in libraries),

@@ -48,7 +48,7 @@ def opens(bench: Bench, result: Result) -> None:
     opens_each = max(1, FLEET_OPENS // len(clients))
     idle = idle_bytes_per_second(bench, cluster)
     with bench.measure(cluster, result.costs, f"Read a file, {len(clients):,} clients") as many:
-        each(read_many, clients)
+        each(read_many, clients, settings.busy(len(clients)))
     many.count = opens_each * len(clients)
     alone, together = (one.sent() / one.count, (many.sent() - idle * many.seconds) / many.count)
     result.figures = {"Bytes per open, one mount": alone, "Bytes per open, all clients": together}
@@ -80,15 +80,16 @@ def publishing_bytes(
 ) -> float:
     """The bytes for each file, without the heartbeats that idle clients get as well."""
     workers = [Worker(it, f"publish-{len(clients)}", bench.settings.seed) for it in clients]
-    each(Worker.prepare, workers)
+    at_once = bench.settings.busy(len(workers))
+    each(Worker.prepare, workers, at_once)
     publish_one = partial(Worker.publish, size=PUBLISHED_BYTES)
     # Afterwards every client has the directory in its cache.
-    each(publish_one, workers)
+    each(publish_one, workers, at_once)
     idle = idle_bytes_per_second(bench, cluster)
     label = f"Publish a file, {len(clients):,} clients"
     with bench.measure(cluster, result.costs, label, FILES_PER_CLIENT * len(clients)) as cost:
         for _ in range(FILES_PER_CLIENT):
-            each(publish_one, workers)
+            each(publish_one, workers, at_once)
     verify(workers, readers)
     net = (cost.sent() - idle * cost.seconds) / cost.count
     result.figures[f"Bytes per file without heartbeats, {len(clients):,} clients"] = net
