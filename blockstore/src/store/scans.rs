@@ -13,7 +13,8 @@
 //! place where a frame is known to begin.
 //!
 //! A program that works in one tree, such as an interpreter that imports a package, keeps coming
-//! back to the same few segments for small files. It gets each of them whole, and sooner.
+//! back to the same few segments for small files. It gets each of them whole, and sooner. Their IDs
+//! are close together, so those beside the first one take a single request each.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -44,6 +45,9 @@ const SMALL_FRAME_BYTES: u32 = 128 << 10;
 /// Random reads of a large data set rarely return to a segment within this many fetches.
 const RECENT_MAX: usize = 8;
 
+/// A writer numbers its segments in order, and a larger file may lie between two of one tree.
+const NEIGHBOUR_DISTANCE: u64 = 2;
+
 /// A segment of the usual size, from its first frame.
 const WHOLE: Range<u64> = HEADER_BYTES as u64..HEADER_BYTES as u64 + FETCH_BYTES_MAX;
 
@@ -66,10 +70,16 @@ struct Last {
 
 impl Last {
     /// Whether recent fetches justify taking all of `segment`, which takes about as long as three
-    /// small requests. One is enough if the reader has just needed all of another segment.
-    fn is_busy_in(&self, segment: SegmentId) -> bool {
+    /// small requests. One is enough if the reader has just needed all of another segment. None is
+    /// needed if that was a neighbour, and the frame's `start` shows that this one is packed too.
+    fn is_busy_in(&self, segment: SegmentId, start: u64) -> bool {
         let was_taken = |it: &SegmentId| self.fetches.peek(it).is_some_and(|it| it.was_taken);
-        let needed = 2 - usize::from(self.recent.iter().any(was_taken));
+        let taken = self.recent.iter().copied().filter(was_taken);
+        let needed = match taken.map(|it| it.0.abs_diff(segment.0)).min() {
+            Some(distance) if distance <= NEIGHBOUR_DISTANCE && start > WHOLE.start => 0,
+            Some(_) => 1,
+            None => 2,
+        };
         let count = self.recent.iter().filter(|it| **it == segment).count();
         self.patience == PATIENCE && count >= needed && !was_taken(&segment)
     }
@@ -141,7 +151,7 @@ impl Scans {
         let mut guard = self.last.lock();
         let last = &mut *guard;
         let ended = last.ended.take();
-        let takes_all = WHOLE.contains(&wanted.start) && last.is_busy_in(segment);
+        let takes_all = WHOLE.contains(&wanted.start) && last.is_busy_in(segment, wanted.start);
         let fetched = last.fetches.get_or_insert_mut(segment, Fetched::default);
         let before = fetched.last.clone();
         // Its last frame was cut off, or the next one is the first that is missing.
@@ -242,11 +252,18 @@ mod tests {
 
     #[test]
     fn only_small_frames_in_quick_succession_bring_a_whole_segment_and_only_once() {
-        let tree = [1, 1, 1, 2, 2, 1, 2];
+        let tree = [1, 1, 1, 9, 9, 1, 9];
         assert_eq!(whole_fetches(&tree, 9000), [2, 4]);
         assert!(whole_fetches(&tree, 1 << 20).is_empty());
         let spread = Vec::from_iter(1..=10).repeat(3);
         assert!(whole_fetches(&spread, 9000).is_empty());
+    }
+
+    #[test]
+    fn the_packed_neighbours_of_a_whole_segment_take_one_request_each() {
+        let tree = [5, 5, 5, 6, 3, 8, 20];
+        assert_eq!(whole_fetches(&tree, 9000), [2, 3, 4, 5]);
+        assert!(whole_fetches(&tree, 1 << 20).is_empty());
     }
 
     #[test]
