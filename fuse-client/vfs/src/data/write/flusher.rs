@@ -43,6 +43,20 @@ impl InodeState {
     }
 }
 
+/// The age at which closed files are flushed, given that of the `oldest` dirty file.
+///
+/// A file that is due takes others along, or a steady writer would leave a small segment at every
+/// tick. The youngest stay, because programs often remove or rename a file soon after its close.
+fn closed_flush_age(flush_age: Duration, oldest: Duration, is_urgent: bool) -> Duration {
+    if is_urgent {
+        Duration::ZERO
+    } else if oldest >= flush_age {
+        flush_age / 2
+    } else {
+        flush_age
+    }
+}
+
 /// The background task.
 pub(crate) struct Flusher {
     data: Arc<Data>,
@@ -143,13 +157,15 @@ impl Flusher {
         let frees_memory = budget.is_pressed() && !stages;
         let mut excess = if frees_memory { budget.used() / 2 } else { 0 };
         let mut too_many = waiting.len().saturating_sub(DIRTY_FILES_MAX);
+        let oldest = waiting.first().map_or(Duration::ZERO, |(age, ..)| age.0);
+        let closed_age = closed_flush_age(flush_age, oldest, is_urgent);
         waiting
             .into_iter()
             .filter(|(Reverse(age), bytes, inode)| {
                 let pressed = excess > 0 || too_many > 0;
                 excess = excess.saturating_sub(*bytes);
                 too_many = too_many.saturating_sub(1);
-                pressed || *age >= flush_age || is_urgent && inode.promise.lock().is_closed
+                pressed || *age >= flush_age || *age >= closed_age && inode.promise.lock().is_closed
             })
             .map(|(_, bytes, inode)| (inode, bytes))
             .collect()
@@ -406,6 +422,20 @@ mod tests {
             .iter()
             .map(|group| group.iter().map(|inode| inode.ino).collect());
         assert_eq!(inos.collect::<Vec<Vec<u64>>>(), [[1, 2], [3, 4]]);
+    }
+
+    #[test]
+    fn the_files_of_a_steady_writer_share_flushes_and_none_is_late() {
+        let (flush_age, mut ages, mut flushes) = (TICK * 4, Vec::<Duration>::new(), 0);
+        for _ in 0..32 {
+            ages.iter_mut().for_each(|age| *age += TICK);
+            ages.push(Duration::ZERO);
+            let due = closed_flush_age(flush_age, ages[0], false);
+            flushes += usize::from(ages[0] >= due);
+            ages.retain(|age| *age < due);
+            assert!(ages[0] < flush_age);
+        }
+        assert_eq!(flushes, 10);
     }
 
     #[test]
