@@ -17,7 +17,11 @@ use super::access_log;
 /// Inode numbers are never reused.
 pub(super) const GENERATION: Generation = Generation(0);
 
-/// Preferred size of reads and writes that stat shows; also the kernel's block size for the file.
+/// The `st_blksize` of regular files. C and Python size their buffers by it, and every write of a
+/// buffer is a FUSE request.
+const FILE_BLOCK_BYTES: u32 = 64 << 10;
+
+/// The `st_blksize` of all other inodes.
 const BLOCK_BYTES: u32 = 4096;
 
 /// Block size of statfs, bytes.
@@ -73,7 +77,10 @@ pub(super) fn file_attr(attr: &v1::Attr) -> FileAttr {
         uid: attr.uid,
         gid: attr.gid,
         rdev: attr.rdev,
-        blksize: BLOCK_BYTES,
+        blksize: match attr.kind() {
+            FileKind::File => FILE_BLOCK_BYTES,
+            _ => BLOCK_BYTES,
+        },
         flags: 0,
     }
 }
