@@ -153,7 +153,9 @@ async fn make(
     cloner
         .run(inside, &PathBuf::from(DIRECTORY).join(name))
         .await?;
-    Ok(cloner.copied())
+    let copied = cloner.copied();
+    cloner.close(progress);
+    Ok(copied)
 }
 
 /// Makes `/.snapshots` unless it exists.

@@ -192,32 +192,70 @@ fn a_clone_reports_a_file_that_was_removed_before_it_was_listed() {
 }
 
 #[test]
-fn a_clone_fails_if_a_file_moves_to_a_place_that_was_already_listed() {
+fn a_clone_has_a_file_that_moves_to_a_place_that_was_already_listed() {
     let (_cluster, tree) = Tree::start();
     let (source, large) = (tree.ino("source"), tree.ino("source/large"));
-    let fails = |change: fn(&Tree)| {
+    let has = |path: &'static str, change: fn(&Tree)| {
         tree.run(create(large, "last", FileKind::Fifo));
-        let error = tree.clone_during(change).unwrap_err();
-        assert_eq!(error.kind(), heliofs_sdk::ErrorKind::Stale);
-        assert!(error.message().contains("a file was moved"), "{error}");
-        assert_eq!(tree.entries(1), 1);
+        assert!(tree.clone_during(change).unwrap().source_changed);
+        tree.ino(path);
+        tree.run(remove(1, "copy"));
         tree.run(remove(source, "new"));
     };
-    fails(|tree| {
+    has("copy/new", |tree| {
         let large = tree.ino("source/large");
         tree.run(rename(large, "last", tree.ino("source"), "new"));
     });
-    fails(|tree| {
+    has("copy/new/last", |tree| {
         let large = tree.ino("source/large");
         tree.run(create(tree.ino("source"), "new", FileKind::Directory));
         tree.run(rename(large, "last", tree.ino("source/new"), "last"));
     });
     // The file is copied, but then discarded with its former directory.
-    fails(|tree| {
+    has("copy/new", |tree| {
         let source = tree.ino("source");
         tree.run(rename(tree.ino("source/large"), "0", source, "new"));
         tree.run(remove(source, "large"));
     });
+}
+
+#[test]
+fn a_clone_has_both_files_that_had_one_name_in_turn() {
+    let (_cluster, tree) = Tree::start();
+    tree.run(create(tree.ino("source/large"), "last", FileKind::Fifo));
+    let change = |tree: &Tree| {
+        let large = tree.ino("source/large");
+        tree.run(rename(large, "0", large, "rotated"));
+        tree.run(rename(large, "last", large, "0"));
+    };
+    tree.clone_during(change).unwrap();
+    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES + 1);
+}
+
+#[test]
+fn a_clone_succeeds_while_programs_keep_publishing_in_several_directories() {
+    let (_cluster, tree) = Tree::start();
+    let directories = ["source/a", "source/b", "source/c", "source/d"].map(|path| {
+        let name = path.trim_start_matches("source/");
+        tree.run(create(tree.ino("source"), name, FileKind::Directory));
+        tree.ino(path)
+    });
+    let (tree, stop) = (&tree, &AtomicBool::new(false));
+    let cloned = std::thread::scope(|scope| {
+        for directory in directories {
+            scope.spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    tree.run(create(directory, "part", FileKind::Fifo));
+                    tree.run(rename(directory, "part", directory, "published"));
+                }
+            });
+        }
+        let cloned = scope.spawn(move || tree.clone_during(|_| {})).join();
+        stop.store(true, Ordering::Relaxed);
+        cloned
+    });
+    cloned.unwrap().unwrap();
+    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
 }
 
 #[test]

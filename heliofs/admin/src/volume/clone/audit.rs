@@ -1,4 +1,4 @@
-//! Checks that a clone lacks no file that was in its source throughout the copy.
+//! Finds the entries of a source that the walk of a snapshot or a clone has not copied.
 //!
 //! A walk misses a file that moves from a place that it has yet to list to one that it has listed.
 //! A second walk can miss it in the same way, so the audit needs the source's entries at one moment.
@@ -8,19 +8,20 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use bytes::Bytes;
 use futures::stream::{FuturesUnordered, TryStreamExt};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{DirPage, FileKind, FsError};
-use heliofs_sdk::{Error, ErrorKind, Result};
+use heliofs_sdk::Result;
 use meta_client::{ClientError, Session};
 
-use super::cloner::{DIRECTORIES_AT_ONCE, ENTRIES};
+use super::cloner::{DIRECTORIES_AT_ONCE, ENTRIES, Kind};
 
 /// How often the whole tree is listed before the audit gives up.
-const PASSES_MAX: usize = 8;
+const PASSES_MAX: usize = 3;
 
 /// How often the directories that have changed are listed between two such passes.
-const ROUNDS_MAX: usize = 50;
+const ROUNDS_MAX: usize = 8;
 
 /// What a copy has listed and copied. Its keys are the directories of the copy.
 #[derive(Default)]
@@ -75,6 +76,7 @@ struct Entry {
     cookie: u64,
     ino: u64,
     kind: FileKind,
+    name: Bytes,
 }
 
 #[derive(Default)]
@@ -107,6 +109,7 @@ async fn list(session: &Session, directory: u64) -> Result<Listing> {
             cookie: it.cookie,
             ino: it.ino,
             kind: it.kind(),
+            name: it.name.clone(),
         }));
         if page.end || page.entries.is_empty() {
             return Ok(listing);
@@ -114,9 +117,21 @@ async fn list(session: &Session, directory: u64) -> Result<Listing> {
     }
 }
 
+/// The result of an [`Audit`].
+pub(super) struct Findings {
+    /// The inodes that the copy lacks, with the directory and name where each was first seen. Those
+    /// directories are in `uncopied` or in `copies`, and form no cycle.
+    pub(super) uncopied: HashMap<u64, (u64, Bytes)>,
+    /// The copy of each directory.
+    pub(super) copies: HashMap<u64, u64>,
+    /// Whether the audit has seen all that the source had at one moment.
+    pub(super) is_conclusive: bool,
+}
+
 /// Compares the source with a [`Manifest`]. Its inode numbers are those of the source.
 pub(super) struct Audit<'a> {
     session: &'a Session,
+    kind: &'a Kind<'a>,
     /// The top of the copy, which may be inside the source.
     hidden: u64,
     copied: HashMap<u64, u64>,
@@ -124,11 +139,16 @@ pub(super) struct Audit<'a> {
     fingerprints: HashMap<u64, u64>,
     /// The directories that have changed or appeared since the copy listed the source.
     busy: HashSet<u64>,
-    uncopied: HashSet<u64>,
+    findings: Findings,
 }
 
 impl<'a> Audit<'a> {
-    pub(super) fn new(session: &'a Session, manifest: Manifest, hidden: u64) -> Self {
+    pub(super) fn new(
+        session: &'a Session,
+        kind: &'a Kind<'a>,
+        manifest: Manifest,
+        hidden: u64,
+    ) -> Self {
         let mut discarded = manifest.discarded;
         for (directory, parent) in manifest.parents {
             if discarded.contains(&parent) {
@@ -143,32 +163,40 @@ impl<'a> Audit<'a> {
         }
         let mut listings = manifest.listings;
         listings.retain(|directory, _| !discarded.contains(directory));
+        let findings = Findings {
+            uncopied: HashMap::new(),
+            copies: listings.iter().map(|(copy, it)| (it.0, *copy)).collect(),
+            is_conclusive: false,
+        };
         Self {
             session,
+            kind,
             hidden,
             copied,
             fingerprints: listings.into_values().collect(),
             busy: HashSet::new(),
-            uncopied: HashSet::new(),
+            findings,
         }
     }
 
-    /// Returns inodes that the copy lacks, among them all that the source had at one moment.
-    pub(super) async fn uncopied(mut self) -> Result<HashSet<u64>> {
+    pub(super) async fn run(mut self) -> Result<Findings> {
+        let mut is_captured = true;
         for _ in 0..PASSES_MAX {
             let mut idle: Vec<u64> = self.fingerprints.keys().copied().collect();
             idle.retain(|it| !self.busy.contains(it));
             if self.changed_among(idle).await?.is_empty() {
-                return Ok(self.uncopied);
+                self.findings.is_conclusive = is_captured;
+                break;
             }
-            self.capture_busy().await?;
+            is_captured = self.capture_busy().await?;
         }
-        Err(too_busy())
+        Ok(self.findings)
     }
 
     /// Lists the busy directories until it has their entries at one moment. They are few, so that
-    /// takes a much shorter pause of the writers than a pass over the tree would.
-    async fn capture_busy(&mut self) -> Result<()> {
+    /// takes a much shorter pause of the writers than a pass over the tree would. Returns whether
+    /// there was such a pause.
+    async fn capture_busy(&mut self) -> Result<bool> {
         // One directory may keep changing, because its listing can define the moment.
         let mut exempt: Option<u64> = None;
         for _ in 0..ROUNDS_MAX {
@@ -176,7 +204,7 @@ impl<'a> Audit<'a> {
             others.retain(|it| Some(*it) != exempt);
             let changed = self.changed_among(others).await?;
             let Some(directory) = changed.first().copied() else {
-                return Ok(());
+                return Ok(true);
             };
             let listing = list(self.session, directory).await?;
             self.record(&listing);
@@ -187,7 +215,7 @@ impl<'a> Audit<'a> {
             };
             exempt = is_atomic.then_some(directory);
         }
-        Err(too_busy())
+        Ok(false)
     }
 
     async fn changed_among(&mut self, mut directories: Vec<u64>) -> Result<Vec<u64>> {
@@ -211,12 +239,22 @@ impl<'a> Audit<'a> {
     /// Returns whether the listing differs from the previous one.
     fn record(&mut self, listing: &Listing) -> bool {
         for entry in &listing.entries {
-            if entry.ino == self.hidden {
+            if entry.ino == self.hidden || self.kind.leaves_out(listing.directory, &entry.name) {
                 continue;
             }
             let (word, bit) = place_in_bitmap(entry.ino);
-            if self.copied.get(&word).is_none_or(|bits| bits & bit == 0) {
-                self.uncopied.insert(entry.ino);
+            let is_copied = if entry.kind == FileKind::Directory {
+                self.findings.copies.contains_key(&entry.ino)
+            } else {
+                self.copied.get(&word).is_some_and(|bits| bits & bit != 0)
+            };
+            if !is_copied {
+                // A shared name would keep its whole page in memory.
+                let place = || (listing.directory, Bytes::copy_from_slice(&entry.name));
+                self.findings
+                    .uncopied
+                    .entry(entry.ino)
+                    .or_insert_with(place);
             }
             if entry.kind == FileKind::Directory && !self.fingerprints.contains_key(&entry.ino) {
                 self.busy.insert(entry.ino);
@@ -231,14 +269,4 @@ impl<'a> Audit<'a> {
         }
         has_changed
     }
-}
-
-fn too_busy() -> Error {
-    incomplete("the source's directories change too often to verify that the copy is complete")
-}
-
-pub(super) fn incomplete(reason: &str) -> Error {
-    Error::new(reason)
-        .with_kind(ErrorKind::Stale)
-        .hint("nothing was copied; try again, or pause the programs that change the source")
 }

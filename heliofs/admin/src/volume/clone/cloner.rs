@@ -1,5 +1,7 @@
 //! [`Cloner`]: copies a tree within a volume by sharing its data, or from a backup by copying it.
 
+mod missed;
+
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -18,7 +20,7 @@ use meta_core::limits::{CORE_LEVEL_SMALL_DATA, INODES_PER_COMMAND};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::audit::{Audit, Manifest, incomplete};
+use super::audit::Manifest;
 use super::walk::{Job, Outcome, Pair, Walk};
 use crate::backup::restore::{Copier, until_cancelled};
 use crate::progress::{Progress, Stage, Unit};
@@ -62,6 +64,15 @@ pub(crate) enum Kind<'a> {
     Restore(&'a Copier),
 }
 
+impl Kind<'_> {
+    /// A snapshot or a restore of the root holds neither the snapshots nor the trash.
+    pub(super) fn leaves_out(&self, parent: u64, name: &[u8]) -> bool {
+        !matches!(self, Self::Clone)
+            && parent == Ino::ROOT.0
+            && [layout::DIRECTORY.as_bytes(), meta_core::trash::NAME].contains(&name)
+    }
+}
+
 /// Copies trees within a volume.
 pub(crate) struct Cloner<'a> {
     session: &'a Session,
@@ -84,6 +95,7 @@ pub(crate) struct Cloner<'a> {
     /// The volume's time when the first inode of the copy was created.
     began: OnceLock<i64>,
     source_changed: AtomicBool,
+    is_unverified: AtomicBool,
     manifest: Mutex<Manifest>,
 }
 
@@ -122,6 +134,7 @@ impl<'a> Cloner<'a> {
             bytes: AtomicU64::new(0),
             began: OnceLock::new(),
             source_changed: AtomicBool::new(false),
+            is_unverified: AtomicBool::new(false),
             manifest: Mutex::default(),
         }
     }
@@ -146,6 +159,17 @@ impl<'a> Cloner<'a> {
     /// Whether a directory changed after the copy had begun and before its entries were copied.
     pub(crate) fn source_changed(&self) -> bool {
         self.source_changed.load(Ordering::Relaxed)
+    }
+
+    /// Ends the progress bar, and warns if the audit was not conclusive.
+    pub(crate) fn close(self, progress: &dyn Progress) {
+        drop(self.bar);
+        if self.is_unverified.load(Ordering::Relaxed) {
+            progress.note(
+                "warning: the source's directories never stopped changing, so a file that was \
+                 moved again and again during the copy may be missing",
+            );
+        }
     }
 
     fn root(&self) -> v1::Caller {
@@ -319,7 +343,7 @@ impl<'a> Cloner<'a> {
                 None => break,
             }
         }
-        let audited = self.audit(top.target).await;
+        let audited = Box::pin(self.copy_missed(top.target)).await;
         // The entries of a removed directory look as if they had been deleted one by one. The trash
         // gives it another parent.
         let now = self.unless_removed(source.attr.ino).await?;
@@ -333,31 +357,11 @@ impl<'a> Cloner<'a> {
         Ok(Some(top.target))
     }
 
-    /// Only clones are audited. A restore's source cannot change, and a scheduled snapshot of a
-    /// busy tree is better than none.
+    /// A restore's source cannot change, so it leaves nothing to audit.
     fn note(&self, change: impl FnOnce(&mut Manifest)) {
-        if matches!(self.kind, Kind::Clone) {
+        if !matches!(self.kind, Kind::Restore(_)) {
             change(&mut self.manifest.lock());
         }
-    }
-
-    /// Fails if the source has an inode that is older than the copy `hidden` and missing from it.
-    async fn audit(&self, hidden: u64) -> Result<()> {
-        let manifest = std::mem::take(&mut *self.manifest.lock());
-        let uncopied = Audit::new(self.source, manifest, hidden).uncopied().await?;
-        // No birth time is ahead of the volume's time, so an old file never passes for a new one.
-        let began = *self.began.get().expect("the top has been created");
-        let mut attrs = stream::iter(uncopied)
-            .map(|ino| self.unless_removed(ino))
-            .buffer_unordered(self.at_once);
-        while let Some(attr) = attrs.try_next().await? {
-            if attr.is_some_and(|it| it.btime <= began) {
-                return Err(incomplete(
-                    "a file was moved during the copy, and would be missing from it",
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// The attributes of an original that still has a name. `rmr` takes a directory's name before it
@@ -446,7 +450,7 @@ impl<'a> Cloner<'a> {
         let (files, mut singly): (Vec<_>, Vec<_>) = page
             .entries
             .into_iter()
-            .filter(|it| !is_copy(it.ino) && !self.left_out(pair.source.ino, &it.name))
+            .filter(|it| !is_copy(it.ino) && !self.kind.leaves_out(pair.source.ino, &it.name))
             .partition(|it| self.in_bulk && it.kind() != FileKind::Directory);
         self.bar.extend((files.len() + singly.len()) as u64);
         let mut commands = FuturesUnordered::new();
@@ -521,13 +525,6 @@ impl<'a> Cloner<'a> {
             attr => attr,
         };
         self.named(attr, pair, &entry.name).await
-    }
-
-    /// A snapshot or a restore of the root holds neither the snapshots nor the trash.
-    fn left_out(&self, parent: u64, name: &[u8]) -> bool {
-        !matches!(self.kind, Kind::Clone)
-            && parent == Ino::ROOT.0
-            && [layout::DIRECTORY.as_bytes(), meta_core::trash::NAME].contains(&name)
     }
 
     /// Copies what a name of a directory means, as [`Cloner::entry`] does: what has been put in its place since it was listed,
@@ -643,8 +640,8 @@ impl<'a> Cloner<'a> {
     }
 
     /// Removes the ACLs, group and setgid bit that a new inode inherited from its directory. They
-    /// would give the source's group permissions to other people. Only the top of a copy inherits
-    /// anything, because copied directories get their attributes after their entries.
+    /// would give the source's group permissions to other people. Only the top of a copy and what
+    /// the walk has missed inherit anything, because directories get their attributes last.
     async fn disinherit(&self, source: &Attr, made: &Attr) -> Result<()> {
         if made.flags & AttrFlag::Acl as u32 != 0 {
             for name in [ACCESS_ACL, DEFAULT_ACL] {
