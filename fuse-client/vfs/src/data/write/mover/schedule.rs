@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
-use heliofs_proto::limits::{INLINE_BYTES_MAX, INLINE_VOLUME_CHARGE_MAX, inline_file_charge_max};
+use heliofs_proto::limits::{
+    INLINE_BYTES_MAX, INLINE_FILE_CHARGE_MAX, INLINE_VOLUME_CHARGE_MAX, inline_file_charge_max,
+};
 use heliofs_proto::v1;
 
 /// Data moves at this age at the latest, so a slow writer costs one object in this time.
@@ -18,6 +20,9 @@ pub(super) const MOVE_AT_AGE: Duration = Duration::from_secs(10);
 
 /// This much of a file's limit is left for the writes that arrive during the upload.
 const FILE_HEADROOM: u64 = 1280 << 10;
+
+/// A file that is only appended to gains nothing by waiting, and would use up the volume's limit.
+const LOG_ASK_AT: u64 = INLINE_FILE_CHARGE_MAX - FILE_HEADROOM;
 
 /// For all files. The volume's limit is shared with other clients.
 const TOTAL_MOVE_AT: u64 = INLINE_VOLUME_CHARGE_MAX / 16;
@@ -33,6 +38,16 @@ struct Pending {
     is_rejected: bool,
     /// A round has found that more than an eighth of the charge was no longer live.
     is_overwritten: bool,
+    /// The end of the highest extent.
+    end: u64,
+    /// Every extent has ended beyond those of earlier commits. An append may repeat its last block.
+    is_log: bool,
+}
+
+impl Pending {
+    fn ask_at(&self, unless_log: u64) -> u64 {
+        if self.is_log { LOG_ASK_AT } else { unless_log }
+    }
 }
 
 /// The files of one move, as they were when it began. Later commits stay pending.
@@ -93,7 +108,12 @@ impl Schedule {
         let ask_at = self.file_ask_at();
         let file = self.file(ino, now);
         file.charge += charge;
-        wakes || file.charge >= ask_at
+        let before = file.end;
+        for end in extents.iter().map(|it| it.offset + it.length) {
+            file.is_log &= end > before;
+            file.end = file.end.max(end);
+        }
+        wakes || file.charge >= file.ask_at(ask_at)
     }
 
     pub(super) fn rejected(&mut self, ino: u64, now: Instant) {
@@ -106,6 +126,8 @@ impl Schedule {
             since: now,
             is_rejected: false,
             is_overwritten: false,
+            end: 0,
+            is_log: true,
         })
     }
 
@@ -114,8 +136,8 @@ impl Schedule {
     pub(super) fn begin(&self, age: Duration, now: Instant) -> Round {
         let is_due = |file: &Pending| file.is_rejected || file.since + age <= now;
         let takes_all = self.is_large() || self.files.values().any(is_due);
-        let files = self.files.iter();
-        let files = files.filter(|(_, file)| takes_all || file.charge >= self.file_ask_at());
+        let (files, ask_at) = (self.files.iter(), self.file_ask_at());
+        let files = files.filter(|(_, file)| takes_all || file.charge >= file.ask_at(ask_at));
         Round {
             files: files.map(|(ino, file)| (*ino, *file)).collect(),
             began: now,
@@ -127,7 +149,7 @@ impl Schedule {
     /// Takes the cluster's response, and removes the files that can wait from it and from the round.
     pub(super) fn choose(&mut self, round: &mut Round, live: &mut Vec<v1::InlineFile>) {
         let bytes: BTreeMap<u64, u64> = live.iter().map(|it| (it.ino, it.bytes)).collect();
-        let move_at = self.file_ask_at() * 2 / 3;
+        let ask_at = self.file_ask_at();
         let (mut takes_all, mut spared, mut spared_bytes) = (false, BTreeSet::new(), 0);
         for (ino, asked) in &mut round.files {
             let charge = bytes.get(ino).copied().unwrap_or(0);
@@ -135,7 +157,7 @@ impl Schedule {
             file.charge = file.charge - asked.charge + charge;
             file.is_overwritten |= charge < asked.charge - asked.charge / 8;
             // Together they get no more space than a single file.
-            if file.is_overwritten && charge > 0 && spared_bytes + charge < move_at {
+            if file.is_overwritten && charge > 0 && spared_bytes + charge < ask_at * 2 / 3 {
                 spared.insert(*ino);
                 spared_bytes += charge;
             }
@@ -154,6 +176,7 @@ impl Schedule {
             let takes_rest = bytes.values().sum::<u64>() - spared_bytes >= TOTAL_MOVE_AT;
             let files = &mut round.files;
             files.retain(|ino, file| {
+                let move_at = file.ask_at(ask_at) * 2 / 3;
                 file.charge == 0 || file.charge >= move_at || takes_rest && !spared.contains(ino)
             });
             live.retain(|file| files.contains_key(&file.ino));
@@ -167,7 +190,8 @@ impl Schedule {
             if let Some(file) = self.files.remove(ino)
                 && file.charge > moved.charge
             {
-                self.file(*ino, round.began).charge = file.charge - moved.charge;
+                let rest = self.file(*ino, round.began);
+                (rest.charge, rest.is_log) = (file.charge - moved.charge, file.is_log);
             }
         }
         self.spared = self.spared.min(self.total);
@@ -263,6 +287,22 @@ mod tests {
         assert!(files.len() < 150);
         assert!(moved(&mut schedule, now + MOVE_AT_AGE, files).contains(&7));
         assert!(schedule.is_empty() && schedule.spared == 0);
+    }
+
+    #[test]
+    fn a_log_moves_long_before_a_file_that_is_rewritten() {
+        const RECORD: u64 = 64 << 10;
+        let mut schedule = Schedule {
+            feature_version: CORE_LEVEL_SMALL_DATA,
+            ..Schedule::default()
+        };
+        let now = Instant::now();
+        for record in 1..=12 {
+            write(&mut schedule, 7, record * RECORD, RECORD, now);
+            write(&mut schedule, 8, (13 - record) * RECORD, RECORD, now);
+        }
+        let files = vec![live(7, 12 * RECORD), live(8, 12 * RECORD)];
+        assert_eq!(moved(&mut schedule, now, files), [7]);
     }
 
     #[test]
