@@ -310,6 +310,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(file_attr(&attr).blocks, 2);
+        assert_eq!(file_attr(&attr).blksize, 64 << 10);
         assert_eq!(file_attr(&attr).perm, 0o4755);
     }
 }
