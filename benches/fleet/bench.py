@@ -20,6 +20,7 @@ from .clients import Client, Host
 from .cluster import Cluster
 from .dataset import SEED_DATA, SEED_FILE, Dataset
 from .meter import Cost, metered
+from .progress import phase
 from .settings import Settings
 from .tasks import each, until
 
@@ -88,6 +89,7 @@ class Bench:
 
     def large(self) -> Site:
         site = self.loaded()
+        phase("Wait for three nodes without sessions")
         # Copying the state to the followers is much cheaper than loading it on three nodes.
         site.cluster.recover()
         return site
@@ -157,6 +159,7 @@ class Bench:
         return self.cleanup.enter_context(self.mounted(cluster, *flags))
 
     def mount_clients(self, cluster: Cluster, count: int) -> list[Client]:
+        phase(f"Start mounts: {count}")
         mounts = [self.mount(cluster) for _ in range(count)]
         host = Host(f"mounts-{next(self.numbers)}", sys.executable, "-m", "fleet.mounted")
         self.cleanup.enter_context(running(host.process, self.driver_pids))
@@ -166,6 +169,7 @@ class Bench:
 
     def library_clients(self, cluster: Cluster, count: int, *options: str) -> list[Client]:
         """The clients all connect at once, as those of a job do."""
+        phase(f"Connect library clients: {count:,}")
         clients = []
         for first in range(0, count, CLIENTS_PER_HOST):
             host = Host(f"library-{next(self.numbers)}", self.settings.client_program, "clients")
@@ -183,6 +187,7 @@ class Bench:
     def measure(
         self, cluster: Cluster, costs: list[Cost], operation: str, count: float = 0
     ) -> Iterator[Cost]:
+        phase(f"Measure: {operation}")
         with metered(Cost(operation, count), cluster, self.client_pids, self.driver_pids) as cost:
             yield cost
         costs.append(cost)

@@ -13,6 +13,7 @@ from comparison.errors import Failure
 from comparison.systems import ENVIRONMENT
 
 from .bench import Bench
+from .progress import phase
 from .report import Result, render
 from .rows import ROWS
 from .settings import Settings
@@ -31,6 +32,7 @@ def run_row(name: str, bench: Bench) -> Result:
         signal.alarm(bench.settings.scaled(ROW_SECONDS_MAX, least=ROW_SECONDS_MAX))
         with bench.cleanup:
             ROWS[name].run(bench, result)
+            phase("Clean up")
     except Exception as error:  # noqa: BLE001 (No row may stop the others.)
         # An error of the cleanup would otherwise hide the one that caused it.
         if error.__context__ or not isinstance(error, Failure):

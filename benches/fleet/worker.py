@@ -6,6 +6,7 @@ from collections import Counter
 from comparison.content import expect
 
 from .clients import Client
+from .progress import phase
 from .tasks import each
 
 CHECKPOINT_BYTES = 8192
@@ -24,10 +25,6 @@ class Worker:
         self.deferred_lines = 0
         self.published: dict[str, int] = {}
         self.increments = 0
-
-    def prepare(self) -> None:
-        for directory in (self.home, f"{self.top}/counters", f"{self.top}/checkpoints"):
-            self.client.call("mkdir", directory)
 
     def log(self) -> None:
         line = f"{self.client.name} has a loss of {self.choice.random():.6f}\n"
@@ -60,8 +57,16 @@ def checkpoint(path: str, size: int) -> str:
     return random.Random(path).randbytes(size // 2).hex()
 
 
+def prepare(workers: list[Worker], at_once: int) -> None:
+    phase("Create the directories")
+    for shared in ("counters", "checkpoints"):
+        workers[-1].client.call("mkdir", f"{workers[-1].top}/{shared}")
+    each(lambda it: it.client.call("mkdir", it.home), workers, at_once)
+
+
 def verify(workers: list[Worker], readers: list[Client]) -> None:
     """Checks all that was acknowledged to the workers. The readers must be other clients."""
+    phase("Verify what the clients wrote")
     counters: Counter[str] = Counter()
     for worker in workers:
         counters[worker.counter] += worker.increments

@@ -10,6 +10,7 @@ from comparison.errors import Failure
 from ..bench import Bench
 from ..cluster import scrape
 from ..dataset import FILES_PER_DIRECTORY, directory_name
+from ..progress import phase
 from ..report import Result
 
 SIZE = 64 * MIB
@@ -42,6 +43,7 @@ def run(bench: Bench, result: Result) -> None:
         raise Failure("the mount's metric did not count the first read")
 
     def record(event: str) -> None:
+        phase(f"Read again after {event}")
         # This returns only once the mount has reached the leader.
         (path.parent / f"cache-{len(totals)}").touch()
         time.sleep(WATCH_SECONDS)

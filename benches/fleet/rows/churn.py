@@ -14,9 +14,10 @@ from comparison.errors import Failure
 
 from ..bench import Bench, Site
 from ..clients import Client
+from ..progress import phase
 from ..report import Result
-from ..tasks import each, looping
-from ..worker import Worker, verify
+from ..tasks import looping
+from ..worker import Worker, prepare, verify
 
 DEATH_SECONDS = 5
 ELECTION_SECONDS = 20
@@ -132,7 +133,7 @@ def run(bench: Bench, result: Result) -> None:
     clients = bench.fleet(cluster)
     locks = len(clients) // WORKERS_PER_LOCK
     workers = [Worker(it, TOP, seed, str(number % locks)) for number, it in enumerate(clients)]
-    each(Worker.prepare, workers + victims, bench.settings.busy(len(workers + victims)))
+    prepare(workers + victims, bench.settings.busy(len(workers + victims)))
 
     term = cluster.metric(cluster.leader(), "term_number")
     label = f"A step: {READS_PER_STEP} reads, a log line, a locked update and a checkpoint"
@@ -163,9 +164,11 @@ def run(bench: Bench, result: Result) -> None:
     verify(workers + victims, readers)
     for number in range(job.snapshots):
         readers[0].verify(f".snapshots/s{number}/file", TOP.encode())
+    phase("Take the locks of the dead clients")
     for victim in victims:
         readers[0].call("lock", f"{victim.home}/lock")
         readers[0].call("unlock")
+    phase("Compare the replicas")
     cluster.verify_replicas()
 
 

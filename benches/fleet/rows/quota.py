@@ -1,17 +1,23 @@
 """One mount fills a directory quota in which all other clients log."""
 
+import math
+from collections.abc import Callable
+
 from comparison import content
 from comparison.content import MIB
 
 from ..bench import Bench
+from ..progress import phase
 from ..report import Result
 from ..tasks import each, looping, until
-from ..worker import Worker, verify
+from ..worker import Worker, prepare, verify
 
 QUOTA_MIB = 256
 SHARE = 0.95
 # A close that waits for its commit may have reserved nothing, and then shows nothing.
 RESERVING_SHARE_MIN = 0.9
+FILE_MIB_MIN = 4
+FILE_MIB_MAX = 32
 
 
 def run(bench: Bench, result: Result) -> None:
@@ -24,36 +30,42 @@ def run(bench: Bench, result: Result) -> None:
     periods = [settings.load["mount_log_seconds"]] * settings.mounts
     periods += [settings.load["library_log_seconds"]] * len(libraries)
     result.figures["Lines per second, offered"] = sum(1 / it for it in periods)
-    for step in (Worker.prepare, Worker.log):
-        each(step, workers, settings.busy(len(workers)))
+    at_once = settings.busy(len(workers))
+    prepare(workers, at_once)
 
-    def await_lines(count: int) -> None:
-        wanted = {it: it.lines + count for it in workers}
-        until(
-            lambda: bool(result.errors) or all(it.lines >= wanted[it] for it in workers),
-            "all clients to log",
-            120 + count * max(periods),
-        )
+    def lines() -> int:
+        return sum(it.lines for it in workers)
 
-    written = 0
+    def await_logging(is_done: Callable[[], bool]) -> None:
+        until(lambda: bool(result.errors) or is_done(), "the clients to log", 120 + max(periods))
+
+    files: dict[str, int] = {}
     with looping(result.errors) as loops:
+        phase("Wait for the first line of each client")
         for worker, every in zip(workers, periods, strict=True):
             loops.start(worker.log, every, first=worker.choice.random() * every)
+        await_logging(lambda: all(it.lines for it in workers))
         with bench.measure(cluster, result.costs, "Log a line") as cost:
-            before = sum(it.lines for it in workers)
-            await_lines(3)
-            cost.count = sum(it.lines for it in workers) - before
+            before = lines()
+            await_logging(lambda: lines() >= before + len(workers) // 2)
+            cost.count = lines() - before
         result.figures["Lines per second, completed"] = cost.count / cost.seconds
         logs_mib = cluster.used("bytes") / MIB
         deferred = {it: it.deferred_lines for it in libraries}
+        written = 0
         # Beyond the target, the loggers would rightly fail too.
         try:
-            while logs_mib + written < SHARE * QUOTA_MIB:
-                content.write(top / f"fill-{written}", 4 * MIB)
-                written += 4
+            while (left := math.ceil(SHARE * QUOTA_MIB - logs_mib - written)) > 0:
+                phase(f"Fill the quota: {left} MiB left")
+                # Each file takes several round trips, which queue behind those of all loggers.
+                size = min(left, FILE_MIB_MAX, max(FILE_MIB_MIN, left // 2))
+                content.write(top / f"fill-{written}", size * MIB)
+                files[f"fill-{written}"] = size * MIB
+                written += size
         except OSError as error:
             result.errors.append(f"the writer failed after {written} MiB: {error}")
-        await_lines(2)
+    phase("Log a line from each client after the fill")
+    each(Worker.log, workers, at_once)
     share = (logs_mib + written) / QUOTA_MIB
     reserving = sum(it.deferred_lines > deferred[it] for it in libraries)
     result.figures |= {
@@ -69,5 +81,5 @@ def run(bench: Bench, result: Result) -> None:
     )
     verify(workers, bench.library_clients(cluster, 16))
     top = bench.mount(cluster).point / top.name
-    for number in range(0, written, 4):
-        content.verify(top / f"fill-{number}", 4 * MIB)
+    for name, size in files.items():
+        content.verify(top / name, size)

@@ -3,10 +3,12 @@
 import random
 import time
 from functools import partial
+from pathlib import Path
 
 from ..bench import Bench
 from ..clients import Client
 from ..cluster import Cluster
+from ..progress import phase
 from ..report import Result
 from ..tasks import each
 from ..worker import Worker, verify
@@ -39,6 +41,7 @@ def opens(bench: Bench, result: Result) -> None:
             read(client, site.dataset.data)
 
     (mount,), some = (bench.mount_clients(cluster, 1), site.dataset.data[:MOUNT_DIRECTORIES])
+    phase("Warm up the mount")
     for _ in range(WARM_UP_OPENS_PER_DIRECTORY * len(some)):
         read(mount, some)
     with bench.measure(cluster, result.costs, "Read a file, one mount", MOUNT_OPENS) as one:
@@ -81,19 +84,27 @@ def publishing_bytes(
     """The bytes for each file, without the heartbeats that idle clients get as well."""
     workers = [Worker(it, f"publish-{len(clients)}", bench.settings.seed) for it in clients]
     at_once = bench.settings.busy(len(workers))
-    each(Worker.prepare, workers, at_once)
+    phase("Publish the first files")
+    clients[-1].call("mkdir", f"{workers[-1].top}/checkpoints")
     publish_one = partial(Worker.publish, size=PUBLISHED_BYTES)
     # Afterwards every client has the directory in its cache.
     each(publish_one, workers, at_once)
     idle = idle_bytes_per_second(bench, cluster)
+    expired = expired_leases()
     label = f"Publish a file, {len(clients):,} clients"
     with bench.measure(cluster, result.costs, label, FILES_PER_CLIENT * len(clients)) as cost:
         for _ in range(FILES_PER_CLIENT):
             each(publish_one, workers, at_once)
+    result.figures[f"Expired leases, {len(clients):,} clients"] = expired_leases() - expired
     verify(workers, readers)
     net = (cost.sent() - idle * cost.seconds) / cost.count
     result.figures[f"Bytes per file without heartbeats, {len(clients):,} clients"] = net
     return net
+
+
+def expired_leases() -> int:
+    """A client without a session lease asks the leader for every component of a path."""
+    return sum(it.read_bytes().count(b"the session lease expired") for it in Path().glob("*.log"))
 
 
 def idle_bytes_per_second(bench: Bench, cluster: Cluster) -> float:
