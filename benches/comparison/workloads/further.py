@@ -1,6 +1,7 @@
 """The group `further`: programs that show whether the gains in `programs` carry over.
 
-Do not tune heliofs for them.
+Do not tune heliofs for them. Maildir delivery is no longer independent evidence, because links
+between delegated directories were optimized with it in mind.
 """
 
 import difflib
