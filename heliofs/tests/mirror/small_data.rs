@@ -278,11 +278,13 @@ fn a_reload_waits_until_the_inline_data_that_it_discards_is_in_the_replica_bucke
     ];
     regions.mirror.run(&promote).success();
     let reader = mount(&regions.mirror, &[]);
-    for name in ["kept", "tiny", "log"] {
-        assert!(
-            fs::read(reader.join(name)).unwrap() == data[..9000],
-            "{name}"
-        );
+    // The mirror never had the later appends, so only a worker would have copied them.
+    for (name, length) in growing.into_iter().chain([("kept", 9000)]) {
+        let path = reader.join(name);
+        let file = File::options().write(true).open(&path).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), 9000, "{name}");
+        file.set_len(length as u64).unwrap();
+        assert!(fs::read(path).unwrap() == data[..length], "{name}");
     }
     reader.unmount();
 }
