@@ -5,6 +5,7 @@ between delegated directories were optimized with it in mind.
 """
 
 import difflib
+import gzip
 import os
 import random
 from pathlib import Path
@@ -55,6 +56,8 @@ def run(system: System) -> None:
     hosts.measure(system, f"dpkg -i of {count:,} files", INSTALL)
     hosts.shell('cp -r "$S/package/opt" "$A/tree"')
     hosts.measure(system, f"patch -p1 on {count:,} files", 'patch -s -p1 -d "$A/tree" <"$S/diff"')
+    hosts.shell('cp -r "$S/package/opt" "$A/logs"')
+    hosts.measure(system, f"gzip -r of {count:,} files", 'gzip -r "$A/logs"')
 
     results = hosts.download(system)
     delivered = files_in(results / "mail/new").values()
@@ -65,6 +68,10 @@ def run(system: System) -> None:
     status = processes.run("dpkg-query", "--admindir", database, "-Wf", "${Status}", "sample")
     expect("the status of the package", status, b"install ok installed")
     expect_files(results / "tree", patched)
+    logs = files_in(results / "logs")
+    expect("the compressed files", sorted(logs), sorted(f"{name}.gz" for name in files))
+    for name, data in files.items():
+        expect(f"the content of {name}.gz", gzip.decompress(logs[f"{name}.gz"]), data)
 
 
 def message(number: int) -> bytes:
