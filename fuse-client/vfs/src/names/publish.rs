@@ -95,8 +95,11 @@ impl Names {
         };
         let renamed = self.data.commit_with(inode, change).await?;
         if let Some(changed) = &renamed {
-            // The reply to a batch lacks the directory's attributes.
-            coherence.cache.attr_changed(rename.parent, changed.at);
+            // The kernel asks for the directory's attributes on its next path walk.
+            match &changed.reply.parent {
+                Some(parent) => self.cx.saw(changed.generation, parent, changed.at),
+                None => coherence.cache.attr_changed(rename.parent, changed.at),
+            }
             coherence.ahead.lock().saw(changed.at);
             self.cx.forget_told(&changed.reply);
         }

@@ -38,6 +38,15 @@ fn mounts_that_create_in_one_directory_agree_on_its_attributes() {
             }
         });
         let changed = &directories[round % 2];
+        let [part, done, linked] = ["part", "done", "linked"].map(|name| changed.join(name));
+        fs::write(&part, "result").unwrap();
+        fs::rename(&part, &done).unwrap();
+        agree();
+        fs::hard_link(&done, &linked).unwrap();
+        agree();
+        fs::remove_file(&linked).unwrap();
+        fs::rename(&done, changed.join(format!("0-{round}-0"))).unwrap();
+        agree();
         fs::remove_file(changed.join(format!("0-{round}-0"))).unwrap();
         agree();
         fs::set_permissions(changed, Permissions::from_mode(0o700 + round as u32)).unwrap();

@@ -108,6 +108,15 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
             ..v1::CommittedFile::default()
         });
     }
+    // Without a delegation, the client cannot work out the directory's attributes by itself.
+    if txn.core_level >= CORE_LEVEL_SMALL_DATA
+        && let Some(last) = op.changes.iter().take(count).next_back()
+        && last.undeferred
+        && let Some(Op::Rename(rename)) = &last.op
+    {
+        let parent = Ino(rename.parent);
+        reply.parent = Some(txn.inode(parent)?.attr(parent));
+    }
     if on_terms {
         reply.terms = hold::volume_terms(txn)?;
         reply.forget.sort_unstable();

@@ -458,3 +458,30 @@ fn no_charge_that_snapshots_leave_rejects_a_commit_in_a_batch() {
     let other = place.file("other");
     assert_eq!(place.outcome(vec![first_write(other)]), (1, FsError::None));
 }
+
+#[test]
+fn a_batch_that_ends_with_an_undeferred_rename_returns_its_directory() {
+    let growth = |core_level: u32, undeferred: bool, name: &'static str| {
+        let mut place = Place::at(core_level);
+        let before = place.send(create(ROOT, "file")).parent.unwrap();
+        let changes = vec![v1::Change {
+            op: Some(Change::Rename(v1::Rename {
+                parent: before.ino,
+                name: name.into(),
+                new_parent: before.ino,
+                new_name: "file.done".into(),
+                ..Default::default()
+            })),
+            accepts_terms: true,
+            undeferred,
+            ..Default::default()
+        }];
+        let reply = place.send(Op::Batch(v1::Batch { changes, id: 0 }));
+        reply.parent.map(|after| after.size - before.size)
+    };
+    // The size of a directory is the length of its names.
+    assert_eq!(growth(CORE_LEVEL_SMALL_DATA, true, "file"), Some(5));
+    assert_eq!(growth(CORE_LEVEL_SMALL_DATA, true, "missing"), None);
+    assert_eq!(growth(CORE_LEVEL_SMALL_DATA, false, "file"), None);
+    assert_eq!(growth(CORE_LEVEL_FAST_PATHS, true, "file"), None);
+}

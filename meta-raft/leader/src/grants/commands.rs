@@ -65,16 +65,19 @@ impl Grants {
         self.change(effects.inos(), by, earlier, post)
     }
 
-    /// The directory of a create or an unlink, if a read of it would not have to wait now.
-    pub(crate) fn parent_to_show(
+    /// The directories of a namespace operation, if a read of them would not have to wait now.
+    pub(crate) fn parents_to_show(
         &self,
         applied: &AppliedItem<'_>,
         effects: &Effects,
-    ) -> Option<v1::Attr> {
-        let is_plain = matches!(applied.command.op, Some(Op::Create(_) | Op::Unlink(_)));
+    ) -> [Option<v1::Attr>; 2] {
+        let is_plain = matches!(
+            applied.command.op,
+            Some(Op::Create(_) | Op::Link(_) | Op::Unlink(_) | Op::Rename(_) | Op::Batch(_))
+        );
         let is_repeated = applied.reply.position.map(Position::from) != Some(applied.position);
-        let may_wait = self.may_block(effects.inos());
-        let parent = applied.reply.parent.filter(|parent| !parent.held);
-        parent.filter(|_| is_plain && !is_repeated && !may_wait)
+        let may_show = is_plain && !is_repeated && !self.may_block(effects.inos());
+        let parents = [applied.reply.parent, applied.reply.new_parent];
+        parents.map(|parent| parent.filter(|it| may_show && !it.held))
     }
 }

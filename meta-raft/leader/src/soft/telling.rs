@@ -37,10 +37,11 @@ impl Soft {
             }
             _ => {
                 let mut effects = Effects::of(&applied.touched);
-                if !self.mirror
-                    && let Some(parent) = self.grants.parent_to_show(applied, &effects)
-                {
-                    effects.carry(parent);
+                if !self.mirror {
+                    let parents = self.grants.parents_to_show(applied, &effects);
+                    for parent in parents.into_iter().flatten() {
+                        effects.carry(parent);
+                    }
                 }
                 self.grants
                     .outdate(command.session, &effects, &distant, post);

@@ -478,3 +478,36 @@ async fn a_client_at_work_in_a_directory_gets_its_new_attributes_with_the_invali
     lease(&mut soft, 3, 7);
     assert_eq!(after(&mut soft, true, create(12, false)).await, Some(None));
 }
+
+#[tokio::test]
+async fn renames_and_links_send_the_attributes_of_their_directories_along() {
+    let rename = v1::Rename::default;
+    for (op, directories) in [
+        (Op::Rename(rename()), vec![7, 8]),
+        (Op::Link(v1::Link::default()), vec![7]),
+        (batch([Change::Rename(rename())]), vec![7]),
+    ] {
+        let now = Instant::now();
+        let mut soft = soft(&[1, 2], now);
+        let mut reader = attach(&mut soft, 1, now);
+        let _writer = attach(&mut soft, 2, now);
+        soft.start_at(position(5));
+        for &ino in &directories {
+            let _ = soft.tell(101, position(5), &told(ino, What::ATTR), &mut None);
+        }
+        let mut parents = directories.iter().map(|&ino| v1::Attr {
+            ino,
+            ..Default::default()
+        });
+        let reply = v1::Reply {
+            parent: parents.next(),
+            new_parent: parents.next(),
+            ..reply_about(6, 100)
+        };
+        let touched = directories.iter().copied().map(attr).collect();
+        let _ = soft.applied(&applied(6, 2, op, reply, touched), now);
+        let sent = queued(&mut reader).await.unwrap().invalidations;
+        let carried = sent.iter().filter_map(|it| it.current).map(|it| it.ino);
+        assert_eq!(carried.collect::<Vec<u64>>(), directories);
+    }
+}
