@@ -102,7 +102,8 @@ fn name_of_now() -> String {
 /// # Errors
 ///
 /// Fails unless the process runs as root, if the name is invalid or taken, if `directory` is not a
-/// directory outside `/.snapshots`, and if a mount cannot flush data that was closed before.
+/// directory outside `/.snapshots`, and if a mount cannot flush data that was closed before. Fails
+/// with [`ErrorKind::Stale`] if the snapshot might lack a file that was in `directory` throughout.
 pub async fn create(
     target: &Target,
     directory: &Path,
@@ -153,9 +154,7 @@ async fn make(
     cloner
         .run(inside, &PathBuf::from(DIRECTORY).join(name))
         .await?;
-    let copied = cloner.copied();
-    cloner.close(progress);
-    Ok(copied)
+    Ok(cloner.copied())
 }
 
 /// Makes `/.snapshots` unless it exists.

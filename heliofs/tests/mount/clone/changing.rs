@@ -8,12 +8,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use heliofs_admin::progress::{Progress, Stage, Unit};
 use heliofs_admin::volume::clone::{Cloned, clone_in};
+use heliofs_admin::volume::snapshot;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, command::Op};
+use heliofs_sdk::internal::Target;
 use meta_client::{Session, SessionOptions, Token};
 use tokio::runtime::Runtime;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, need_root};
 
 /// More than one page.
 const ENTRIES: u64 = 1100;
@@ -42,12 +44,12 @@ fn remove(parent: u64, name: &'static str) -> Op {
     })
 }
 
-fn rename(parent: u64, name: &'static str, new_parent: u64, new_name: &'static str) -> Op {
+fn rename(parent: u64, name: &str, new_parent: u64, new_name: &str) -> Op {
     Op::Rename(v1::Rename {
         parent,
-        name: name.into(),
+        name: name.to_owned().into(),
         new_parent,
-        new_name: new_name.into(),
+        new_name: new_name.to_owned().into(),
         ..v1::Rename::default()
     })
 }
@@ -220,6 +222,62 @@ fn a_clone_has_a_file_that_moves_to_a_place_that_was_already_listed() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_snapshot_has_a_file_that_moves_to_a_place_that_was_already_listed() {
+    need_root();
+    let (cluster, tree) = Tree::start();
+    tree.run(create(tree.ino("source/large"), "last", FileKind::File));
+    let hook = Hook {
+        tree: Arc::clone(&tree),
+        change: |tree| {
+            let large = tree.ino("source/large");
+            tree.run(create(tree.ino("source"), "new", FileKind::Directory));
+            tree.run(rename(large, "last", tree.ino("source/new"), "last"));
+        },
+        has_run: Arc::default(),
+    };
+    let target = Target {
+        cluster: tree.session.cluster(),
+        url: cluster.url().parse().unwrap(),
+        volume: "trees".to_owned(),
+    };
+    let taken = snapshot::create(&target, Path::new("source"), Some("kept"), &hook);
+    tree.runtime.block_on(taken).unwrap();
+    tree.ino(".snapshots/kept/new/last");
+    assert_eq!(tree.entries(tree.ino(".snapshots/kept/large")), ENTRIES);
+}
+
+#[test]
+fn a_clone_has_a_file_that_never_stops_moving_or_fails_and_leaves_nothing() {
+    let (_cluster, tree) = Tree::start();
+    let (source, large) = (tree.ino("source"), tree.ino("source/large"));
+    tree.run(create(large, "restless", FileKind::Fifo));
+    let (tree, stop) = (&tree, &AtomicBool::new(false));
+    let check = move || match tree.clone_during(|_| {}) {
+        Ok(_) => {
+            let entries = tree.entries(tree.ino("copy")) + tree.entries(tree.ino("copy/large"));
+            assert!(entries >= ENTRIES + 2, "{entries}");
+            tree.run(remove(1, "copy"));
+        }
+        Err(error) => {
+            assert!(error.message().starts_with("cannot verify"), "{error}");
+            assert_eq!(tree.entries(1), 1);
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while !stop.load(Ordering::Relaxed) {
+                tree.run(rename(large, "restless", source, "restless"));
+                tree.run(rename(source, "restless", large, "restless"));
+            }
+        });
+        let checked = scope.spawn(move || (0..8).for_each(|_| check())).join();
+        stop.store(true, Ordering::Relaxed);
+        checked.unwrap();
+    });
+}
+
+#[test]
 fn a_clone_has_both_files_that_had_one_name_in_turn() {
     let (_cluster, tree) = Tree::start();
     tree.run(create(tree.ino("source/large"), "last", FileKind::Fifo));
@@ -247,6 +305,9 @@ fn a_clone_succeeds_while_programs_keep_publishing_in_several_directories() {
                 while !stop.load(Ordering::Relaxed) {
                     tree.run(create(directory, "part", FileKind::Fifo));
                     tree.run(rename(directory, "part", directory, "published"));
+                    let name = format!("from-{directory}");
+                    tree.run(create(directory, "part", FileKind::Fifo));
+                    tree.run(rename(directory, "part", directories[0], &name));
                 }
             });
         }

@@ -1,24 +1,32 @@
 //! Finds the entries of a source that the walk of a snapshot or a clone has not copied.
 //!
 //! A walk misses a file that moves from a place that it has yet to list to one that it has listed.
-//! A second walk can miss it in the same way, so the audit needs the source's entries at one moment.
-//! It has them once two successive listings of every directory agree, and all the first ones
-//! precede all the second ones.
+//! A second walk can miss it in the same way, so the audit traces the moves that the changelog shows
+//! during that walk.
+//!
+//! Without the changelog, it needs the source's entries at one moment. It has them once two
+//! successive listings of every directory agree, and all the first ones precede all the second ones.
+
+mod events;
+mod moves;
+mod trace;
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::stream::{FuturesUnordered, TryStreamExt};
-use heliofs_proto::ids::Ino;
-use heliofs_proto::v1::{DirPage, FileKind, FsError};
-use heliofs_sdk::Result;
-use meta_client::{ClientError, Session};
+use heliofs_proto::ids::Position;
+use heliofs_proto::v1::{self, DirPage, FileKind, FsError, request, response};
+use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::{ClientError, Session, position_of};
 
+use self::trace::{Trace, Verdict};
 use super::cloner::{DIRECTORIES_AT_ONCE, ENTRIES, Kind};
 
-/// How often the whole tree is listed before the audit gives up.
-const PASSES_MAX: usize = 3;
+/// How often the whole tree is listed before an audit without the changelog gives up.
+const PASSES_MAX: usize = 8;
 
 /// How often the directories that have changed are listed between two such passes.
 const ROUNDS_MAX: usize = 8;
@@ -28,7 +36,7 @@ const ROUNDS_MAX: usize = 8;
 pub(super) struct Manifest {
     /// The original of each directory, and the fingerprint of its listing.
     listings: HashMap<u64, (u64, u64)>,
-    /// A bitmap of the originals in each directory, whose inode numbers are mostly adjacent.
+    /// A bitmap of the original files in each directory, whose inode numbers are mostly adjacent.
     copied: HashMap<(u64, u64), u64>,
     /// Each subdirectory with its parent. Parents come first.
     parents: Vec<(u64, u64)>,
@@ -85,6 +93,25 @@ struct Listing {
     entries: Vec<Entry>,
     pages: usize,
     fingerprint: u64,
+    /// The position of the last page.
+    seq: u64,
+    is_removed: bool,
+}
+
+/// Returns the response, unless its subject does not exist, and in either case its position.
+async fn read(session: &Session, ask: request::Body) -> Result<(Option<response::Body>, u64)> {
+    let response = session.call(ask).await?;
+    let seq = position_of(&response).seq;
+    match response.error() {
+        FsError::None if response.body.is_none() => {
+            Err(Error::new("the cluster sent an unexpected response"))
+        }
+        FsError::None => Ok((response.body, seq)),
+        FsError::NotFound | FsError::Stale | FsError::NotDirectory | FsError::NameTooLong => {
+            Ok((None, seq))
+        }
+        error => Err(ClientError::Verdict(error).into()),
+    }
 }
 
 /// A directory that has been removed is empty.
@@ -96,14 +123,19 @@ async fn list(session: &Session, directory: u64) -> Result<Listing> {
     loop {
         let after = listing.entries.last().map_or(0, |it| it.cookie);
         listing.pages += 1;
-        let page = match session
-            .read_dir(Ino(directory), after, ENTRIES, false)
-            .await
-        {
-            Ok((page, _)) => page,
-            Err(ClientError::Verdict(FsError::Stale)) => return Ok(listing),
-            Err(error) => return Err(error.into()),
+        let ask = request::Body::ReadDir(v1::ReadDir {
+            ino: directory,
+            after,
+            entries_max: ENTRIES,
+            ..v1::ReadDir::default()
+        });
+        let (body, seq) = read(session, ask).await?;
+        listing.seq = seq;
+        let Some(response::Body::DirPage(page)) = body else {
+            listing.is_removed = true;
+            return Ok(listing);
         };
+        listing.is_removed = page.dir.is_some_and(|it| it.nlink == 0);
         listing.fingerprint = fingerprint(listing.fingerprint, &page);
         listing.entries.extend(page.entries.iter().map(|it| Entry {
             cookie: it.cookie,
@@ -124,8 +156,16 @@ pub(super) struct Findings {
     pub(super) uncopied: HashMap<u64, (u64, Bytes)>,
     /// The copy of each directory.
     pub(super) copies: HashMap<u64, u64>,
-    /// Whether the audit has seen all that the source had at one moment.
-    pub(super) is_conclusive: bool,
+}
+
+/// Where and when an [`Audit`] begins.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    /// The top of the source.
+    pub(super) source: u64,
+    pub(super) position: Position,
+    /// The volume's time at `position`. No inode that existed then has a later birth time.
+    pub(super) time: i64,
 }
 
 /// Compares the source with a [`Manifest`]. Its inode numbers are those of the source.
@@ -166,7 +206,6 @@ impl<'a> Audit<'a> {
         let findings = Findings {
             uncopied: HashMap::new(),
             copies: listings.iter().map(|(copy, it)| (it.0, *copy)).collect(),
-            is_conclusive: false,
         };
         Self {
             session,
@@ -179,18 +218,40 @@ impl<'a> Audit<'a> {
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<Findings> {
-        let mut is_captured = true;
+    /// Fails unless it has seen every inode that has been in the source since `start`.
+    pub(super) async fn run(mut self, start: Start) -> Result<Findings> {
+        // The changelog of a directory token omits moves from directories that no longer exist.
+        let (reason, hint) = if self.session.welcome().directory != 0 {
+            (
+                "its directories keep changing".to_owned(),
+                "use an access token for the whole volume, or pause the writers",
+            )
+        } else {
+            match Trace::new(&mut self, start).run().boxed().await? {
+                Verdict::Complete => return Ok(self.findings),
+                Verdict::KeepsMoving => {
+                    return Err(unverified(
+                        "files are moved faster than they can be traced",
+                        "try again, or pause the programs that keep renaming files",
+                    ));
+                }
+                Verdict::NoChangelog(error) => (
+                    format!("it keeps changing, and the changelog is unavailable: {error}"),
+                    "try again, or pause the writers",
+                ),
+            }
+        };
         for _ in 0..PASSES_MAX {
+            if !self.capture_busy().await? {
+                continue;
+            }
             let mut idle: Vec<u64> = self.fingerprints.keys().copied().collect();
             idle.retain(|it| !self.busy.contains(it));
             if self.changed_among(idle).await?.is_empty() {
-                self.findings.is_conclusive = is_captured;
-                break;
+                return Ok(self.findings);
             }
-            is_captured = self.capture_busy().await?;
         }
-        Ok(self.findings)
+        Err(unverified(&reason, hint))
     }
 
     /// Lists the busy directories until it has their entries at one moment. They are few, so that
@@ -236,27 +297,40 @@ impl<'a> Audit<'a> {
         }
     }
 
+    fn excludes(&self, directory: u64, name: &[u8], ino: u64) -> bool {
+        ino == self.hidden || self.kind.leaves_out(directory, name)
+    }
+
+    fn is_copied_file(&self, ino: u64) -> bool {
+        let (word, bit) = place_in_bitmap(ino);
+        self.copied.get(&word).is_some_and(|bits| bits & bit != 0)
+    }
+
+    /// Notes an entry of a directory of the source, and returns whether it belongs in the copy.
+    fn found(&mut self, directory: u64, name: &[u8], ino: u64, kind: FileKind) -> bool {
+        if self.excludes(directory, name, ino) {
+            return false;
+        }
+        let is_copied = if kind == FileKind::Directory {
+            self.findings.copies.contains_key(&ino)
+        } else {
+            self.is_copied_file(ino)
+        };
+        if !is_copied {
+            // A shared name would keep its whole page in memory.
+            let place = || (directory, Bytes::copy_from_slice(name));
+            self.findings.uncopied.entry(ino).or_insert_with(place);
+        }
+        true
+    }
+
     /// Returns whether the listing differs from the previous one.
     fn record(&mut self, listing: &Listing) -> bool {
         for entry in &listing.entries {
-            if entry.ino == self.hidden || self.kind.leaves_out(listing.directory, &entry.name) {
-                continue;
-            }
-            let (word, bit) = place_in_bitmap(entry.ino);
-            let is_copied = if entry.kind == FileKind::Directory {
-                self.findings.copies.contains_key(&entry.ino)
-            } else {
-                self.copied.get(&word).is_some_and(|bits| bits & bit != 0)
-            };
-            if !is_copied {
-                // A shared name would keep its whole page in memory.
-                let place = || (listing.directory, Bytes::copy_from_slice(&entry.name));
-                self.findings
-                    .uncopied
-                    .entry(entry.ino)
-                    .or_insert_with(place);
-            }
-            if entry.kind == FileKind::Directory && !self.fingerprints.contains_key(&entry.ino) {
+            if self.found(listing.directory, &entry.name, entry.ino, entry.kind)
+                && entry.kind == FileKind::Directory
+                && !self.fingerprints.contains_key(&entry.ino)
+            {
                 self.busy.insert(entry.ino);
             }
         }
@@ -269,4 +343,12 @@ impl<'a> Audit<'a> {
         }
         has_changed
     }
+}
+
+fn unverified(reason: &str, hint: &str) -> Error {
+    Error::new(format!(
+        "cannot verify that the copy has every file of the source: {reason}"
+    ))
+    .with_kind(ErrorKind::Stale)
+    .hint(format!("nothing was copied; {hint}"))
 }

@@ -95,7 +95,6 @@ pub(crate) struct Cloner<'a> {
     /// The volume's time when the first inode of the copy was created.
     began: OnceLock<i64>,
     source_changed: AtomicBool,
-    is_unverified: AtomicBool,
     manifest: Mutex<Manifest>,
 }
 
@@ -134,7 +133,6 @@ impl<'a> Cloner<'a> {
             bytes: AtomicU64::new(0),
             began: OnceLock::new(),
             source_changed: AtomicBool::new(false),
-            is_unverified: AtomicBool::new(false),
             manifest: Mutex::default(),
         }
     }
@@ -159,17 +157,6 @@ impl<'a> Cloner<'a> {
     /// Whether a directory changed after the copy had begun and before its entries were copied.
     pub(crate) fn source_changed(&self) -> bool {
         self.source_changed.load(Ordering::Relaxed)
-    }
-
-    /// Ends the progress bar, and warns if the audit was not conclusive.
-    pub(crate) fn close(self, progress: &dyn Progress) {
-        drop(self.bar);
-        if self.is_unverified.load(Ordering::Relaxed) {
-            progress.note(
-                "warning: the source's directories never stopped changing, so a file that was \
-                 moved again and again during the copy may be missing",
-            );
-        }
     }
 
     fn root(&self) -> v1::Caller {
@@ -343,7 +330,7 @@ impl<'a> Cloner<'a> {
                 None => break,
             }
         }
-        let audited = Box::pin(self.copy_missed(top.target)).await;
+        let audited = Box::pin(self.copy_missed(top.source.ino, top.target)).await;
         // The entries of a removed directory look as if they had been deleted one by one. The trash
         // gives it another parent.
         let now = self.unless_removed(source.attr.ino).await?;
@@ -541,9 +528,10 @@ impl<'a> Cloner<'a> {
                     }
                     Err(error) => return Err(error),
                     Ok(copied) => {
-                        self.note(|it| it.copied(pair.target, attr.ino));
                         if let Copied::Directory(below) = &copied {
                             self.note(|it| it.created(below.target, pair.target));
+                        } else {
+                            self.note(|it| it.copied(pair.target, attr.ino));
                         }
                         return Ok(copied);
                     }

@@ -9,28 +9,42 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, FileKind, set_time};
-use heliofs_sdk::{ErrorKind, Result};
+use heliofs_sdk::{Error, ErrorKind, Result};
 
-use super::{Cloner, Copied, UNFINISHED_MODE};
-use crate::volume::clone::audit::{Audit, Findings};
+use super::{Cloner, Copied, Kind, UNFINISHED_MODE};
+use crate::volume::clone::audit::{Audit, Findings, Start};
 
 impl Cloner<'_> {
-    /// Copies the inodes of the source that are older than the copy `hidden` and missing from it.
+    /// Copies the inodes below `source` that are older than the copy `hidden` and missing from it.
     /// They are read by number, so it does not matter whether they move again.
-    pub(super) async fn copy_missed(&self, hidden: u64) -> Result<()> {
+    pub(super) async fn copy_missed(&self, source: u64, hidden: u64) -> Result<()> {
+        if matches!(self.kind, Kind::Restore(_)) {
+            return Ok(());
+        }
+        // Only a command tells the volume's time together with its position.
+        let touch = Op::SetAttr(v1::SetAttr {
+            ino: hidden,
+            mode: Some(UNFINISHED_MODE),
+            ..v1::SetAttr::default()
+        });
+        let reply = self.change(self.root(), touch).await?;
+        let (Some(position), Some(top)) = (reply.position, reply.attr) else {
+            return Err(Error::new("the cluster sent an unexpected response"));
+        };
+        let start = Start {
+            source,
+            position: position.into(),
+            time: top.ctime,
+        };
         let manifest = std::mem::take(&mut *self.manifest.lock());
         let audit = Audit::new(self.source, &self.kind, manifest, hidden);
-        let findings = audit.run().await?;
-        if !findings.is_conclusive {
-            self.is_unverified.store(true, Ordering::Relaxed);
-            self.source_changed.store(true, Ordering::Relaxed);
-        }
+        let findings = audit.run(start).await?;
         let inos: Vec<u64> = findings.uncopied.keys().copied().collect();
         let mut attrs = stream::iter(inos)
             .map(|ino| self.unless_removed(ino))
             .buffer_unordered(self.at_once);
         // No birth time is ahead of the volume's time, so an old file never passes for a new one.
-        let began = *self.began.get().expect("the top has been created");
+        let began = top.btime;
         let mut missed: Vec<Attr> = Vec::new();
         while let Some(attr) = attrs.try_next().await? {
             missed.extend(attr.filter(|it| it.btime <= began));
