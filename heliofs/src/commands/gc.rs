@@ -8,7 +8,6 @@ use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::show_size;
 use crate::target::connect::Access;
-use crate::volume::print_result;
 
 /// Leaks shown to people; JSON has all.
 const SHOWN: usize = 20;
@@ -39,9 +38,10 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         delete: options.delete,
         source_is_dead: options.i_know_the_source_is_dead,
     };
-    let found = gc::gc(&target, &options, &Bars { json }).await?;
+    let names_max = if json { usize::MAX } else { SHOWN };
+    let found = gc::gc_summary(&target, &options, names_max, &Bars { json }).await?;
     if json {
-        return print_result(&found);
+        return output::stream_json(&found);
     }
     output::line(format_args!(
         "{} objects: {} live, {} that mounts may still commit, {} in the deletion queue",
@@ -53,23 +53,23 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     if !found.unknown.is_empty() {
         output::line(format_args!(
             "{} objects have ids that this metadata never allocated; it may be older than the bucket",
-            found.unknown.len()
+            found.unknown_total
         ))?;
     }
     if !found.foreign.is_empty() {
         output::line(format_args!(
             "{} objects have names that are not segment names",
-            found.foreign.len()
+            found.foreign_total
         ))?;
     }
-    for leak in found.leaks.iter().take(SHOWN) {
+    for leak in &found.leaks {
         output::line(format_args!(
             "leak: {} {}",
             leak.object,
             show_size(leak.bytes)
         ))?;
     }
-    let leaks = found.leaks.len();
+    let leaks = found.leaks_total;
     output::line(match (leaks, options.delete) {
         (0, _) => "no leaks".to_owned(),
         (_, true) => format!(

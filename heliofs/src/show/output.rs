@@ -1,8 +1,9 @@
 //! Tables for people, JSON for programs.
 
-use std::io::Write;
+use std::io::{BufWriter, Write};
 
 use comfy_table::{Table, presets};
+use serde::Serialize;
 
 use crate::show::failure::{Outcome, While};
 
@@ -20,7 +21,11 @@ pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
 /// One line to standard output. A reader that went away (`| head`) ends the command quietly.
 pub(crate) fn line(text: impl std::fmt::Display) -> Outcome {
     let mut out = std::io::stdout().lock();
-    match writeln!(out, "{text}").and_then(|()| out.flush()) {
+    written(writeln!(out, "{text}").and_then(|()| out.flush()))
+}
+
+fn written(result: std::io::Result<()>) -> Outcome {
+    match result {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
         other => other.while_("write to standard output"),
     }
@@ -33,5 +38,12 @@ pub(crate) fn print_table(table: &Table) -> Outcome {
 
 /// Pretty for people who look at it; any parser takes it.
 pub(crate) fn print_json(value: &serde_json::Value) -> Outcome {
-    line(serde_json::to_string_pretty(value).while_("encode JSON")?)
+    stream_json(value)
+}
+
+/// Prints JSON without a copy in memory, which for a long list is many times its size.
+pub(crate) fn stream_json(value: &impl Serialize) -> Outcome {
+    let mut out = BufWriter::new(std::io::stdout().lock());
+    written(serde_json::to_writer_pretty(&mut out, value).map_err(std::io::Error::from))?;
+    written(writeln!(out).and_then(|()| out.flush()))
 }

@@ -53,10 +53,51 @@ pub struct GcReport {
     pub unknown: Vec<String>,
     /// Objects that nothing refers to and nothing ever will.
     pub leaks: Vec<Leak>,
-    /// The size of `leaks`.
+    /// The size of all leaks.
     pub leaked_bytes: u64,
-    /// How many of `leaks` were deleted.
+    /// How many leaks were deleted.
     pub deleted: u64,
+    /// The number of foreign objects, including those that [`gc_summary`] does not name.
+    pub foreign_total: u64,
+    /// The number of unknown segments, including those that [`gc_summary`] does not name.
+    pub unknown_total: u64,
+    /// The number of leaks, including those that [`gc_summary`] does not name.
+    pub leaks_total: u64,
+}
+
+impl GcReport {
+    fn add_foreign(&mut self, name: String, names_max: usize) {
+        self.foreign_total += 1;
+        if self.foreign.len() < names_max {
+            self.foreign.push(name);
+        }
+    }
+
+    fn add_segment(&mut self, id: SegmentId, bytes: u64, state: SegmentState, names_max: usize) {
+        match state {
+            SegmentState::Deleting => self.deleting_bytes += bytes,
+            _ => self.kept_bytes += bytes,
+        }
+        match state {
+            SegmentState::Live => self.live += 1,
+            SegmentState::Open => self.open += 1,
+            SegmentState::Deleting => self.deleting += 1,
+            SegmentState::Leaked => {
+                self.leaks_total += 1;
+                self.leaked_bytes += bytes;
+                if self.leaks.len() < names_max {
+                    let object = id.object_name();
+                    self.leaks.push(Leak { object, bytes });
+                }
+            }
+            SegmentState::Unknown => {
+                self.unknown_total += 1;
+                if self.unknown.len() < names_max {
+                    self.unknown.push(id.object_name());
+                }
+            }
+        }
+    }
 }
 
 /// An object that nothing refers to.
@@ -77,6 +118,21 @@ pub struct Leak {
 /// Fails if the cluster or the bucket cannot be reached, or the volume is a mirror without a replica
 /// bucket. Deleting also needs write access, and markers that name this volume and no later epoch.
 pub async fn gc(target: &Target, options: &GcOptions, progress: &dyn Progress) -> Result<GcReport> {
+    gc_summary(target, options, usize::MAX, progress).await
+}
+
+/// Does the same as [`gc`], but names at most `names_max` objects in each list of the report. Its
+/// memory is therefore bounded, even if a recovery has left millions of leaks.
+///
+/// # Errors
+///
+/// Fails in the same cases as [`gc`].
+pub async fn gc_summary(
+    target: &Target,
+    options: &GcOptions,
+    names_max: usize,
+    progress: &dyn Progress,
+) -> Result<GcReport> {
     let volume = lookup::find(&target.cluster, &target.volume).await?;
     if volume.second.is_none() {
         // A mirror's own bucket is its own to clean up.
@@ -103,7 +159,7 @@ pub async fn gc(target: &Target, options: &GcOptions, progress: &dyn Progress) -
         }
     }
     let session = target.session(true).await?;
-    let outcome = collect(&bucket, &volume, &session, authority, progress).await;
+    let outcome = collect(&bucket, &volume, &session, authority, names_max, progress).await;
     session.detach().await;
     outcome
 }
@@ -113,6 +169,7 @@ async fn collect(
     volume: &Volume,
     session: &meta_client::Session,
     delete: Option<Authority>,
+    names_max: usize,
     progress: &dyn Progress,
 ) -> Result<GcReport> {
     let mut found = GcReport::default();
@@ -129,7 +186,7 @@ async fn collect(
                     found.objects += 1;
                     match segments::parse_name(&name) {
                         Some(id) => named.push((id, length)),
-                        None => found.foreign.push(name),
+                        None => found.add_foreign(name, names_max),
                     }
                 }
             }
@@ -137,7 +194,7 @@ async fn collect(
                 break;
             }
             let page = named.split_off(named.len().saturating_sub(PAGE));
-            let leaks = leaks_among(session, &page, &mut found).await?;
+            let leaks = leaks_among(session, &page, &mut found, names_max).await?;
             if let Some(authority) = delete
                 && !leaks.is_empty()
             {
@@ -150,11 +207,6 @@ async fn collect(
                     .await?;
                 found.deleted += delete_all(&owned, &leaks).await?;
             }
-            for (id, bytes) in leaks {
-                let object = id.object_name();
-                found.leaks.push(Leak { object, bytes });
-                found.leaked_bytes += bytes;
-            }
         }
         bar.advance(1);
     }
@@ -165,21 +217,15 @@ async fn leaks_among(
     session: &meta_client::Session,
     page: &[(SegmentId, u64)],
     found: &mut GcReport,
+    names_max: usize,
 ) -> Result<Vec<(SegmentId, u64)>> {
     let ids: Vec<u64> = page.iter().map(|(id, _)| id.0).collect();
     let states = segments::states(session, &ids).await?;
     let mut leaks = Vec::new();
     for ((id, length), state) in page.iter().zip(states) {
-        match state {
-            SegmentState::Deleting => found.deleting_bytes += length,
-            _ => found.kept_bytes += length,
-        }
-        match state {
-            SegmentState::Live => found.live += 1,
-            SegmentState::Open => found.open += 1,
-            SegmentState::Deleting => found.deleting += 1,
-            SegmentState::Leaked => leaks.push((*id, *length)),
-            SegmentState::Unknown => found.unknown.push(id.object_name()),
+        found.add_segment(*id, *length, state, names_max);
+        if state == SegmentState::Leaked {
+            leaks.push((*id, *length));
         }
     }
     Ok(leaks)
@@ -205,4 +251,23 @@ async fn delete_all(bucket: &Owned<'_>, leaks: &[(SegmentId, u64)]) -> Result<u6
         deleted += 1;
     }
     Ok(deleted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_counts_the_objects_that_it_does_not_name() {
+        let mut found = GcReport::default();
+        for id in 0..5 {
+            found.add_foreign(format!("ab/{id}.txt"), 2);
+            found.add_segment(SegmentId(id), 10, SegmentState::Leaked, 2);
+            found.add_segment(SegmentId(id + 100), 1, SegmentState::Unknown, 2);
+        }
+        let named = [found.foreign.len(), found.unknown.len(), found.leaks.len()];
+        let totals = [found.foreign_total, found.unknown_total, found.leaks_total];
+        assert_eq!((named, totals), ([2; 3], [5; 3]));
+        assert_eq!((found.leaked_bytes, found.kept_bytes), (50, 55));
+    }
 }
