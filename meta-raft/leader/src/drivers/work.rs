@@ -41,7 +41,7 @@ const TURN_MAX: Duration = Duration::from_millis(250);
 const IDLE_REST_DIVISOR: u32 = 4;
 
 /// Runs until dropped.
-pub(super) async fn run(leader: Arc<Leader>) {
+pub(crate) async fn run(leader: Arc<Leader>) {
     let queue = Mutex::new(0);
     let mut idle: BTreeMap<u32, (Weak<VolumeSessions>, Cursors)> = BTreeMap::new();
     let (mut busy, mut serving) = (BTreeSet::new(), FuturesUnordered::new());

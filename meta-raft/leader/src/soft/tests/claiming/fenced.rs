@@ -1,13 +1,14 @@
-//! Sessions and surveys of a volume whose fence store may forbid commits.
+//! Sessions and background work of a volume whose fence store may forbid commits.
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use heliofs_proto::ids::{NodeId, VolumeId};
+use heliofs_proto::ids::{Ino, NodeId, VolumeId};
 use heliofs_proto::v1::{self, command::Op};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -160,5 +161,31 @@ async fn a_fenced_volume_does_not_delay_the_survey_of_another() {
         let next = tokio::time::timeout(60 * SECOND, proposed.recv()).await;
         assert_eq!(next.unwrap(), Some(volume.id));
     }
+    driver.abort();
+}
+
+#[tokio::test]
+async fn a_removal_that_cannot_commit_does_not_stop_that_of_another_volume() {
+    let mut log = Log::new(meta_core::claims::CORE_LEVEL);
+    let ids = [VolumeId(1), VolumeId(2)];
+    for id in ids {
+        let removal = meta_core::keys::remove_tree(id, 1, Ino(9));
+        log.records.insert(removal, bytes::Bytes::new());
+    }
+    let (hub, _) = log.lead();
+    for id in ids {
+        let volume = hub.volume(id).unwrap().unwrap();
+        volume.work_wanted.store(true, Ordering::Release);
+    }
+    let (sender, mut proposed) = mpsc::channel(2);
+    let leader = leader(hub, Fenced::Waiting(sender));
+    let driver = tokio::spawn(crate::drivers::work::run(leader));
+    let mut served = Vec::new();
+    for _ in ids {
+        let next = tokio::time::timeout(60 * SECOND, proposed.recv()).await;
+        served.push(next.unwrap().unwrap());
+    }
+    served.sort_unstable();
+    assert_eq!(served, ids);
     driver.abort();
 }
