@@ -26,7 +26,7 @@ from .tasks import each, until
 
 CLIENTS_PER_HOST = 250
 # A kept node must find itself at the same address.
-SITE_PORTS = {"small": 23900, "large": 23920}
+SITE_PORTS = {"small": 23900, "large": 23920, "single": 23940}
 LOAD_SECONDS_MAX = 300
 LOADED_PER_SECOND_MIN = 5000
 # A node looks for volumes without an index every two seconds.
@@ -74,6 +74,12 @@ class Bench:
         site = self.site("small", self.settings.scaled(100_000))
         self.cleanup.callback(site.cluster.stop)
         site.cluster.add_followers()
+        return site
+
+    def single(self) -> Site:
+        """One node that ends with the row. Only one row may use it."""
+        site = self.site("single", self.settings.scaled(1_000_000))
+        self.cleanup.callback(site.cluster.stop)
         return site
 
     def loaded(self) -> Site:

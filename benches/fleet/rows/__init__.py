@@ -15,6 +15,12 @@ ROWS = {
         "Does not grow with the clients",
     ),
     "quota": Row(quota.run, "Usable share of a quota beside many loggers", "95% with 1,000"),
+    "rmr-single": Row(
+        maintenance.rmr_single,
+        "`rmr` on a single node, which shares the cores with no other",
+        "20,000 files/s",
+        needs_clients=False,
+    ),
     "files": Row(sizing.files, "Cost of a file", "None", needs_clients=False),
     "join": Row(
         join.run,

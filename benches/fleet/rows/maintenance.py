@@ -12,6 +12,7 @@ from comparison.errors import Failure
 from comparison.processes import Servers, memory_mib
 
 from ..bench import Bench, Site
+from ..cluster import Cluster
 from ..dataset import FILES_PER_DIRECTORY
 from ..meter import Cost
 from ..report import Result
@@ -92,22 +93,34 @@ def fsck(bench: Bench, result: Result) -> None:
 
 def rmr(bench: Bench, result: Result) -> None:
     site = bench.large()
-    cluster, files = site.cluster, len(site.dataset.old) * FILES_PER_DIRECTORY
-    inodes = files + len(site.dataset.old) + 1
+    remove(bench, result, site.cluster, "old", len(site.dataset.old))
+
+
+def rmr_single(bench: Bench, result: Result) -> None:
+    site = bench.single()
+    remove(bench, result, site.cluster, "data", len(site.dataset.data))
+
+
+def remove(bench: Bench, result: Result, cluster: Cluster, top: str, directories: int) -> None:
+    files = directories * FILES_PER_DIRECTORY
+    inodes = files + directories + 1
     cluster.settle()
     point = bench.mount(cluster, "--no-bgjob").point
     before, names = cluster.used("inodes"), set(os.listdir(point))
-    deadline = time.monotonic() + PATIENCE * files / REMOVED_PER_SECOND + SPARE_SECONDS
-    with bench.measure(cluster, result.costs, "Remove a file") as cost:
-        cluster.command("rmr", cluster.volume, "/old")
+    nodes = "three nodes" if cluster.has_followers else "one node"
+    # Every node does all the work, and they share the cores.
+    patience = PATIENCE * len(cluster.nodes)
+    deadline = time.monotonic() + patience * files / REMOVED_PER_SECOND + SPARE_SECONDS
+    with bench.measure(cluster, result.costs, f"Remove a file, {nodes}") as cost:
+        cluster.command("rmr", cluster.volume, f"/{top}")
         while (freed := before - cluster.used("inodes")) < inodes and time.monotonic() < deadline:
             # Each poll starts a process, so they are rare until the end is near.
-            time.sleep(max(0.1, (inodes - freed) / REMOVED_PER_SECOND / 10))
+            time.sleep(max(0.1, (inodes - freed) / REMOVED_PER_SECOND / 2))
     cost.count = min(freed, files)
     rate = result.figures["Files per second"] = cost.count / cost.seconds
     measured = f"{rate:,.0f} files/s, with {cost.count:,} of {files:,} freed"
     result.judge(freed >= inodes and rate >= REMOVED_PER_SECOND, measured)
     expect("the number of other inodes that were freed", max(0, freed - inodes), 0)
-    expect("the root directory", set(os.listdir(point)), names - {"old"})
+    expect("the root directory", set(os.listdir(point)), names - {top})
     if freed >= inodes:
         cluster.verify_replicas()
