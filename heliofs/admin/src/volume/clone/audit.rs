@@ -95,7 +95,8 @@ struct Listing {
     fingerprint: u64,
     /// The position of the last page.
     seq: u64,
-    is_removed: bool,
+    /// The directory's change time at that position, unless it had been removed.
+    ctime: Option<i64>,
 }
 
 /// Returns the response, unless its subject does not exist, and in either case its position.
@@ -132,10 +133,10 @@ async fn list(session: &Session, directory: u64) -> Result<Listing> {
         let (body, seq) = read(session, ask).await?;
         listing.seq = seq;
         let Some(response::Body::DirPage(page)) = body else {
-            listing.is_removed = true;
+            listing.ctime = None;
             return Ok(listing);
         };
-        listing.is_removed = page.dir.is_some_and(|it| it.nlink == 0);
+        listing.ctime = page.dir.filter(|it| it.nlink > 0).map(|it| it.ctime);
         listing.fingerprint = fingerprint(listing.fingerprint, &page);
         listing.entries.extend(page.entries.iter().map(|it| Entry {
             cookie: it.cookie,

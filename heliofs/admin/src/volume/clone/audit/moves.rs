@@ -73,7 +73,11 @@ pub(super) struct Moves {
     events: BTreeMap<(u64, bool), Vec<Event>>,
     /// The position of each directory's last page.
     listed: HashMap<u64, u64>,
-    last_listed: u64,
+    last_read: u64,
+    last_changed: u64,
+    last_removed: u64,
+    /// When each name was last seen on the path of a suspect directory outside the tree.
+    outside: HashMap<Place, u64>,
     lost_directory: u64,
     /// Files that are known to need no further search.
     pub(super) settled: HashSet<u64>,
@@ -89,14 +93,35 @@ impl Moves {
 
     pub(super) fn listed(&mut self, seq: u64, directory: u64) {
         self.listed.insert(directory, seq);
-        self.last_listed = self.last_listed.max(seq);
+        self.last_read = self.last_read.max(seq);
+    }
+
+    /// A listed directory has a change time that is not older than the audit. No other can have
+    /// lost a name to an [`Event::Put`], which takes the volume's time and not a mount's.
+    pub(super) fn found_changed(&mut self, seq: u64) {
+        self.last_changed = self.last_changed.max(seq);
+    }
+
+    /// A listed directory no longer exists. The changelog shows what became of each of its entries,
+    /// unless a gateway or the removal of a tree took them.
+    pub(super) fn found_removed(&mut self, seq: u64) {
+        self.found_changed(seq);
+        self.last_removed = self.last_removed.max(seq);
+    }
+
+    /// `place` is on the path of a suspect directory outside the tree. That directory has been
+    /// outside since the last rename onto its path, so later moves elsewhere do not matter.
+    pub(super) fn leads_outside(&mut self, seq: u64, place: Place) {
+        let at = self.outside.entry(place).or_default();
+        *at = seq.max(*at);
+        self.last_read = self.last_read.max(seq);
     }
 
     pub(super) fn is_listed(&self, directory: u64) -> bool {
         self.listed.contains_key(&directory)
     }
 
-    /// A directory was removed or left the tree before its entries were read.
+    /// A directory left the tree unlisted, at an unknown position up to `seq`.
     pub(super) fn lost_directory(&mut self, seq: u64) {
         self.lost_directory = self.lost_directory.max(seq);
     }
@@ -104,7 +129,7 @@ impl Moves {
     /// [`Moves::suspects`] needs all commands up to this position.
     pub(super) fn end(&self) -> u64 {
         let last_event = self.events.keys().next_back().map_or(0, |it| it.0);
-        last_event.max(self.last_listed).max(self.lost_directory)
+        last_event.max(self.last_read).max(self.lost_directory)
     }
 
     /// Without suspect places, the audit has seen every inode that was in the tree all along.
@@ -141,6 +166,9 @@ impl Moves {
                     to,
                     may_replace,
                 } => {
+                    if self.outside.get(to).is_some_and(|at| seq <= *at) {
+                        horizons.directory = horizons.directory.max(seq);
+                    }
                     let leaves_lost_directory = seq <= horizons.directory
                         && from.directory != to.directory
                         && !self.is_listed(from.directory);
@@ -169,12 +197,14 @@ impl Moves {
                 Event::Rmdir(place) if is_unseen(place) => {
                     horizons.directory = horizons.directory.max(seq);
                 }
-                // Any suspect name may have been below it.
-                Event::RemoveTree(place) if is_unseen(place) || !suspect.is_empty() => {
+                // Any suspect name or removed directory may have been below it.
+                Event::RemoveTree(place)
+                    if is_unseen(place) || !suspect.is_empty() || seq <= self.last_removed =>
+                {
                     horizons.directory = horizons.directory.max(seq);
                 }
                 Event::Put { path, removes }
-                    if seq <= self.last_listed || path.iter().any(|it| names.contains(it)) =>
+                    if seq <= self.last_changed || path.iter().any(|it| names.contains(it)) =>
                 {
                     horizons.file = horizons.file.max(seq);
                     if *removes {

@@ -86,8 +86,10 @@ impl<'a, 'b> Trace<'a, 'b> {
             };
             self.audit.record(&listing);
             self.moves.listed(listing.seq, listing.directory);
-            if listing.is_removed {
-                self.moves.lost_directory(listing.seq);
+            match listing.ctime {
+                None => self.moves.found_removed(listing.seq),
+                Some(ctime) if ctime >= self.start.time => self.moves.found_changed(listing.seq),
+                Some(_) => {}
             }
             for entry in &listing.entries {
                 if entry.kind == FileKind::Directory
@@ -224,7 +226,7 @@ impl<'a, 'b> Trace<'a, 'b> {
         });
         if !is_inside {
             if attr.kind() == FileKind::Directory {
-                self.moves.lost_directory(at.seq);
+                self.found_outside(at.seq, &attrs, path);
             } else if attr.nlink > 1 {
                 self.moves.shared.insert(ino);
             } else {
@@ -232,6 +234,22 @@ impl<'a, 'b> Trace<'a, 'b> {
             }
         }
         Ok(Some(is_inside))
+    }
+
+    /// Notes a directory outside the source. `attrs` has the directory of each name of its path.
+    fn found_outside(&mut self, seq: u64, attrs: &[Attr], path: &[Vec<u8>]) {
+        // The changelog does not show the names that inodes get in the trash.
+        if path.first().map(Vec::as_slice) == Some(meta_core::trash::NAME) {
+            self.moves.lost_directory(seq);
+            return;
+        }
+        for (parent, name) in attrs.iter().zip(path) {
+            let place = Place {
+                name: name.clone(),
+                directory: parent.ino,
+            };
+            self.moves.leads_outside(seq, place);
+        }
     }
 }
 

@@ -133,3 +133,39 @@ fn a_hard_link_is_suspect_if_the_other_name_may_have_left_the_tree() {
         assert_suspects(&moves, &[]);
     }
 }
+
+#[test]
+fn deleting_an_object_elsewhere_does_not_concern_an_unchanged_tree() {
+    let put = Event::Put {
+        path: vec!["key".into()],
+        removes: true,
+    };
+    let mut moves = history(vec![(5, rename("7/f", "8/f")), (6, put)]);
+    assert_suspects(&moves, &[]);
+    moves.found_changed(10);
+    assert_suspects(&moves, &["8/f"]);
+}
+
+#[test]
+fn a_removed_directory_hides_nothing_unless_a_tree_was_removed() {
+    let mut moves = history(vec![(5, rename("7/f", "8/f"))]);
+    moves.found_removed(20);
+    assert_suspects(&moves, &[]);
+    moves.record(15, Event::RemoveTree(place("1/two")));
+    assert_suspects(&moves, &["8/f"]);
+}
+
+#[test]
+fn moves_elsewhere_matter_only_until_a_directory_has_left_the_tree() {
+    let mut moves = history(vec![
+        (15, rename("2/d", "6/d")),
+        (22, rename("7/f", "1/f")),
+        (24, rename("1/six", "9/six")),
+        (26, rename("8/later", "9/later")),
+        (30, seen("6/d", true)),
+    ]);
+    moves.leads_outside(31, place("9/six"));
+    moves.leads_outside(31, place("6/d"));
+    assert_eq!(moves.end(), 31);
+    assert_suspects(&moves, &["1/f"]);
+}
