@@ -26,7 +26,8 @@ pub struct Cloned {
     /// The size of the files.
     pub bytes: u64,
     /// Whether directories of the source changed before they had been copied. Files that were
-    /// created or removed during the copy may then be missing from it.
+    /// created or removed during the copy may then be missing from it. Without a usable changelog,
+    /// so may files that were moved again and again.
     pub source_changed: bool,
 }
 
@@ -49,7 +50,7 @@ pub fn require_root() -> Result<()> {
 ///
 /// Fails unless the process runs as root, if `from` or the parent of `to` is missing, if `to`
 /// exists, and if a mount cannot flush data that was closed before this call. Fails with
-/// [`ErrorKind::Stale`] if the copy might lack a file that was in the source throughout.
+/// [`ErrorKind::Stale`] if files of the source are moved faster than they can be traced.
 pub async fn clone(
     target: &Target,
     from: &Path,
@@ -75,8 +76,7 @@ pub async fn clone_in(
     cloner.run(from, to).await?;
     let (entries, bytes) = cloner.copied();
     let source_changed = cloner.source_changed();
-    // This ends the progress bar.
-    drop(cloner);
+    cloner.close(progress);
     // A failure would rule out trees that are in use, and remove the last copy of deleted files.
     if source_changed {
         progress.note(
