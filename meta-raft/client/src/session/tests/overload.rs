@@ -175,3 +175,16 @@ async fn a_mount_waits_for_a_slow_node_that_a_command_gives_up_on() {
     mount.await.unwrap().unwrap();
     assert_eq!(leader.hellos.load(Ordering::SeqCst), 1);
 }
+
+#[tokio::test]
+async fn a_follower_that_reports_the_new_leader_gets_no_second_hello() {
+    let (leader, _) = node(None).await;
+    leader.welcomes.add_permits(1);
+    let (follower, mut waits) = node(Some("")).await;
+    let cluster = cluster_at(&follower, ClusterOptions::default());
+    let attaching = tokio::spawn(Session::attach(cluster, options()));
+    let wait = timeout(SOON, waits.recv()).await.unwrap().unwrap();
+    wait.send(Some(leader.address.clone())).unwrap();
+    let _session = attaching.await.unwrap().unwrap();
+    assert_eq!(follower.hellos.load(Ordering::SeqCst), 1);
+}
