@@ -149,8 +149,11 @@ impl RegionSet {
 
     /// Repeats [`Self::discover`] until the future is dropped.
     pub(crate) async fn keep_discovering(&self, wrote: bool, pause: Duration) -> Infallible {
+        // All clients begin together after a leader change, and must not stay in step.
+        let mut next_pause = pause.mul_f64(rand::random_range(0.5..1.0));
         while self.discovers() {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(next_pause).await;
+            next_pause = pause;
             self.discover(wrote).await;
         }
         pending().await

@@ -14,6 +14,8 @@ pub(super) struct Pulse {
     due: Option<BootInstant>,
     last_sent: Option<BootInstant>,
     last_heard: BootInstant,
+    /// How long the latest pong took.
+    round_trip: Duration,
 }
 
 impl Pulse {
@@ -24,6 +26,7 @@ impl Pulse {
             due: None,
             last_sent: None,
             last_heard: now,
+            round_trip: Duration::ZERO,
         }
     }
 
@@ -31,6 +34,7 @@ impl Pulse {
     pub(super) fn begin(&mut self, now: BootInstant) {
         self.unanswered.clear();
         self.due = Some(now);
+        self.round_trip = Duration::ZERO;
         self.last_heard = now;
     }
 
@@ -76,8 +80,16 @@ impl Pulse {
         {
             self.unanswered.pop_front();
             sent = (front == number).then_some(at);
+            self.round_trip = self.last_heard.saturating_duration_since(at);
         }
         sent
+    }
+
+    /// Whether pongs take longer than `lease`, so that they renew nothing.
+    pub(super) fn lags(&self, lease: Duration, now: BootInstant) -> bool {
+        let oldest = self.unanswered.front();
+        self.round_trip > lease
+            || oldest.is_some_and(|(_, sent)| now.saturating_duration_since(*sent) > lease)
     }
 
     /// Whether a ping has waited for longer than `silence`, to be sent or for its pong, while no frame came. A ping that
@@ -110,6 +122,26 @@ mod tests {
         assert_eq!(pulse.pong(2), Some(at(102)));
         assert_eq!(pulse.pong(1), None);
         assert_eq!(pulse.pong(9), None);
+    }
+
+    #[test]
+    fn a_leader_lags_until_a_pong_arrives_within_the_lease() {
+        let base = BootInstant::now();
+        let at = |ms| base + Duration::from_millis(ms);
+        let lease = Duration::from_millis(100);
+        let mut pulse = Pulse::new(base);
+        pulse.begin(base);
+        pulse.take_due(base);
+        assert!(!pulse.lags(lease, at(100)));
+        assert!(pulse.lags(lease, at(101)));
+        pulse.heard(at(150));
+        pulse.pong(1);
+        assert!(pulse.lags(lease, at(150)));
+        pulse.tick(lease, at(150));
+        assert_eq!(pulse.take_due(at(150)), Some(2));
+        pulse.heard(at(160));
+        pulse.pong(2);
+        assert!(!pulse.lags(lease, at(1000)));
     }
 
     #[test]

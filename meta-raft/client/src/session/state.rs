@@ -751,9 +751,15 @@ impl State {
         self.pulse.pong(ping)
     }
 
-    /// Makes a ping due when the last one is `every` ago.
-    pub(super) fn ping_if_due(&mut self, every: Duration, now: BootInstant) {
+    /// Makes a ping due when the last one is `every` ago. A leader whose pongs are too late to
+    /// renew the lease gets fewer pings, but enough to keep the session and its delegations.
+    pub(super) fn ping_if_due(&mut self, mut every: Duration, now: BootInstant) {
         if self.line().is_some() {
+            let lease = Duration::from_millis(self.welcome.lease_ms);
+            if self.pulse.lags(lease, now) {
+                let timeout = Duration::from_millis(self.welcome.session_timeout_ms);
+                every = every.max(lease.min(timeout / 10));
+            }
             self.pulse.tick(every, now);
         }
     }
