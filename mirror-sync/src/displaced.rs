@@ -33,10 +33,11 @@ impl From<String> for Obstacle {
     }
 }
 
-impl From<StoreError> for Obstacle {
-    /// Another load hardly helps a node that cannot reach a bucket.
-    fn from(error: StoreError) -> Self {
-        let (why, patience) = (error.to_string(), Duration::from_secs(3600));
+impl Obstacle {
+    /// `step` names the bucket, because the error has only a key, which is the same in both.
+    fn of_bucket(step: &str, error: &StoreError) -> Self {
+        // Another load hardly helps a node that cannot reach a bucket.
+        let (why, patience) = (format!("{step}: {error}"), Duration::from_secs(3600));
         Self { why, patience }
     }
 }
@@ -132,23 +133,29 @@ async fn open(
     own: &v1::StorageConfig,
     source: &v1::StorageConfig,
     load: &v1::MirrorLoadBegin,
-) -> Result<Buckets, StoreError> {
+) -> Result<Buckets, Obstacle> {
     let prefix = load.mirror.as_ref().map_or("", |it| it.prefix.as_str());
     let options = StoreOptions::default();
+    let at_replica = |error: StoreError| Obstacle::of_bucket("opening the replica bucket", &error);
+    let at_source = |error: StoreError| Obstacle::of_bucket("opening the source bucket", &error);
     let buckets = Buckets {
         volume: VolumeId(load.volume),
-        own: Bucket::open(own, prefix, &options)?,
-        second: Bucket::open_second(source, prefix, &options)?,
+        own: Bucket::open(own, prefix, &options).map_err(at_replica)?,
+        second: Bucket::open_second(source, prefix, &options).map_err(at_source)?,
         own_uuid: own.uuid.clone(),
         second_uuid: source.uuid.clone(),
         second_recorded: true,
     };
     // On this node, the address may lead to another place than on the clients.
-    buckets.own.check_marker(&own.uuid).await?;
+    let checked = buckets.own.check_marker(&own.uuid).await;
+    checked.map_err(at_replica)?;
     Ok(buckets)
 }
 
 async fn copy(buckets: &Buckets, task: &v1::CopyTask) -> Result<(), Obstacle> {
-    let copied = copy_one(buckets, task).await?;
+    let copied = copy_one(buckets, task).await.map_err(|error| {
+        let step = "reading the source bucket or writing the replica bucket";
+        Obstacle::of_bucket(step, &error)
+    })?;
     copied.map_err(|why| Obstacle::from(format!("segment {}: {why}", task.segment)))
 }

@@ -261,7 +261,7 @@ fn a_reload_waits_until_the_inline_data_that_it_discards_is_in_the_replica_bucke
     fs::rename(bucket.join(VOLUME), &lost).unwrap();
     regions.mirror.start_node(0);
     wait_for_status(&regions.mirror, VOLUME, "the wait", |it| {
-        it["doing"] == "waiting"
+        it["doing"] == "waiting" && it["detail"].to_string().contains("the source bucket")
     });
     fs::rename(&lost, bucket.join(VOLUME)).unwrap();
     catch_up(&regions.source, &regions.mirror, VOLUME);
