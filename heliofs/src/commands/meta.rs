@@ -15,6 +15,7 @@ use meta_client::{Dial, Token};
 use meta_server::raft::formation::Formation;
 use meta_server::{Node, NodeConfig};
 use serde_json::json;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use self::settings::FileSettings;
@@ -228,10 +229,13 @@ pub(crate) fn run(options: Options, json: bool, verbose: u8) -> Outcome {
     }
     let init = options.init;
     let resolved = options.resolve()?;
-    runtime(service_threads())?.block_on(async {
+    let main = runtime(service_threads())?;
+    let overflow = runtime(service_threads())?;
+    main.block_on(async {
         let mut signals = Stop::catch()?;
         let ready = || service_manager::tell(service_manager::READY);
-        serve(resolved, init, json, ready, told_to_stop(&mut signals)).await
+        let stop = told_to_stop(&mut signals);
+        serve(resolved, overflow.handle().clone(), init, json, ready, stop).await
     })
 }
 
@@ -244,6 +248,7 @@ async fn told_to_stop(signals: &mut Stop) {
 /// Runs one node until `stop`; `ready` is called when it answers.
 async fn serve(
     resolved: Resolved,
+    overflow: Handle,
     init: bool,
     json: bool,
     ready: impl FnOnce(),
@@ -260,7 +265,7 @@ async fn serve(
         inline_rate,
     } = resolved;
     let (id, tls) = (config.node_id, config.tls.clone());
-    let node = start(config, lineage_interval).await?;
+    let node = start(config, lineage_interval, overflow).await?;
     if let Some(rate) = inline_rate {
         node.shown().hub.set_inline_rate(rate);
     }

@@ -113,7 +113,9 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
     config.raft.heartbeat = std::time::Duration::from_millis(50);
     config.raft.election_min = std::time::Duration::from_millis(150);
     config.raft.election_max = std::time::Duration::from_millis(300);
-    let node = node::start(config, heliofs_backup::upload::CHECK_EVERY).await?;
+    // A single node has no heartbeats that its clients could delay.
+    let overflow = tokio::runtime::Handle::current();
+    let node = node::start(config, heliofs_backup::upload::CHECK_EVERY, overflow).await?;
     node::regions::stand_by(&node, &token);
     let outcome = async {
         let address = node.local_addr().to_string();

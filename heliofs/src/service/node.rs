@@ -13,6 +13,7 @@ use meta_server::store::OpenError;
 use meta_server::{Node, NodeConfig, NodeContext, StartError};
 use mirror_sync::fence::Keeper;
 use nix::sys::stat::{Mode, umask};
+use tokio::runtime::Handle;
 
 use self::mirror_target::NodeTarget;
 use crate::show::failure::{Failure, Outcome, While};
@@ -42,10 +43,12 @@ pub(crate) fn hint(why: &str) -> &'static str {
 pub(crate) async fn start(
     config: NodeConfig,
     lineage_interval: std::time::Duration,
+    overflow: Handle,
 ) -> Outcome<Node> {
     let directory = config.data_dir.clone();
     let listen = config.listen;
-    let started = Node::start(config).await.map_err(|error| {
+    let started = Node::start_with_overflow(config, overflow).await;
+    let started = started.map_err(|error| {
         let failure = Failure::new(format!(
             "cannot start the node in {} at {listen}: {error}",
             directory.display()

@@ -7,17 +7,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1::elections_server::ElectionsServer;
 use heliofs_proto::v1::raft_transport_server::RaftTransportServer;
 use meta_transport::Dial;
-use meta_transport::accept::{Caller, Protocol, accept};
+use meta_transport::accept::{Caller, Protocol, accept, overflow};
 use nix::sys::socket::{Backlog, listen};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, ServerState, SnapshotPolicy};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
@@ -54,6 +55,9 @@ use crate::store::{LogStore, OpenError, State};
 
 /// HTTP/2 windows: several of the largest messages, so that flow control never stalls a stream of small frames.
 const WINDOW_BYTES: u32 = 16 << 20;
+/// Connections of clients that share Raft's runtime, which saves each request two thread switches.
+/// Tasks have no priorities, so behind those of a whole fleet, heartbeats would time out.
+const CONNECTIONS_BESIDE_RAFT_MAX: usize = 64;
 /// How long tasks and calls may take to end at shutdown before they are cut off.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A lead that nobody took within this time is lost by the shutdown itself.
@@ -96,7 +100,7 @@ pub struct Node {
     raft: Raft,
     shown: Shown,
     local_addr: SocketAddr,
-    server: JoinHandle<()>,
+    servers: [JoinHandle<()>; 2],
     /// Ends the listener; later than `context.cancel`, so that clients are told first.
     close: CancellationToken,
 }
@@ -138,10 +142,20 @@ fn raft_config(config: &NodeConfig) -> Result<Config, StartError> {
 impl Node {
     /// Opens the stores, starts Raft and serves. A node that belongs to no cluster yet waits to be formed or added.
     pub fn start(config: NodeConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(config))
+        Box::pin(Self::open(config, None))
     }
 
-    async fn open(config: NodeConfig) -> Result<Self, StartError> {
+    /// Like [`Self::start`], but serves all except a few clients on the runtime `overflow`,
+    /// so that they cannot delay Raft. That runtime must outlive the node.
+    #[doc(hidden)]
+    pub fn start_with_overflow(
+        config: NodeConfig,
+        overflow: Handle,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open(config, Some(overflow)))
+    }
+
+    async fn open(config: NodeConfig, overflow: Option<Handle>) -> Result<Self, StartError> {
         let bearer = TokenBearer::new(&config.token)?;
         let raft_config = Arc::new(raft_config(&config)?);
         let listen_error = |source| StartError::Listen {
@@ -303,27 +317,32 @@ impl Node {
 
         let close = CancellationToken::new();
         let incoming = accept(listener, context.config.tls.clone(), Protocol::Http2);
-        let serving = Server::builder()
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
-            .max_concurrent_streams(None)
-            .http2_keepalive_interval(Some(Duration::from_secs(10)))
-            .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-            .layer(InterceptorLayer::new(Caller::admit))
-            .add_routes(routes)
-            .serve_with_incoming_shutdown(incoming, close.clone().cancelled_owned());
-        let server = tokio::spawn(async move {
-            if let Err(error) = serving.await {
-                tracing::error!(%error, "the listener failed");
-            }
-        });
+        let (first, others) = overflow::split(incoming, CONNECTIONS_BESIDE_RAFT_MAX);
+        let overflow = overflow.unwrap_or_else(Handle::current);
+        let servers =
+            [(Handle::current(), first), (overflow, others)].map(|(runtime, incoming)| {
+                let serving = Server::builder()
+                    .initial_stream_window_size(WINDOW_BYTES)
+                    .initial_connection_window_size(WINDOW_BYTES)
+                    .max_concurrent_streams(None)
+                    .http2_keepalive_interval(Some(Duration::from_secs(10)))
+                    .http2_keepalive_timeout(Some(Duration::from_secs(10)))
+                    .layer(InterceptorLayer::new(Caller::admit))
+                    .add_routes(routes.clone())
+                    .serve_with_incoming_shutdown(incoming, close.clone().cancelled_owned());
+                runtime.spawn(async move {
+                    if let Err(error) = serving.await {
+                        tracing::error!(%error, "the listener failed");
+                    }
+                })
+            });
         tracing::info!(node = identity.node, address = %context.address, "started");
         Ok(Self {
             context,
             raft,
             shown,
             local_addr,
-            server,
+            servers,
             close,
         })
     }
@@ -391,10 +410,10 @@ impl Node {
             tracing::warn!("tasks are still running; stopping without them");
         }
         self.close.cancel();
-        let mut server = self.server;
-        if timeout(STOP_TIMEOUT, &mut server).await.is_err() {
+        let mut servers = self.servers;
+        if timeout(STOP_TIMEOUT, join_all(&mut servers)).await.is_err() {
             tracing::warn!("calls are still in progress; aborting them");
-            server.abort();
+            servers.iter().for_each(JoinHandle::abort);
         }
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "raft did not stop cleanly");

@@ -1,5 +1,8 @@
 //! Takes connections: TLS, clear text, or both on one port. The first byte tells which it is.
 
+#[doc(hidden)]
+pub mod overflow;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -14,6 +17,7 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
@@ -228,6 +232,10 @@ impl Caller {
 pub struct Accepted {
     io: Either<TcpStream, TlsStream<TcpStream>>,
     caller: Caller,
+    /// What [`overflow`] has read ahead.
+    unread: Vec<u8>,
+    /// Counts this connection against the limit of [`overflow`].
+    slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Accepted {
@@ -240,6 +248,8 @@ impl Accepted {
         Self {
             io,
             caller: Caller { tcp, known },
+            unread: Vec::new(),
+            slot: None,
         }
     }
 
@@ -268,6 +278,11 @@ impl AsyncRead for Accepted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if !self.unread.is_empty() {
+            let bytes = self.unread.len().min(buffer.remaining());
+            buffer.put_slice(self.unread.drain(..bytes).as_slice());
+            return Poll::Ready(Ok(()));
+        }
         Pin::new(&mut self.io).poll_read(context, buffer)
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 
 use futures::future::join_all;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -49,7 +50,16 @@ pub(super) fn run(options: &Options, json: bool) -> Outcome {
         for (name, node) in nodes {
             let ((ready, started), stop) = (oneshot::channel::<()>(), stop.clone());
             starting.push(started);
-            let served = serve(node, init, json, || drop(ready), stop.cancelled_owned());
+            let served = move |overflow| {
+                serve(
+                    node,
+                    overflow,
+                    init,
+                    json,
+                    || drop(ready),
+                    stop.cancelled_owned(),
+                )
+            };
             running.push(tokio::task::spawn_blocking(|| on_own_threads(name, served)));
         }
         tokio::spawn(async {
@@ -66,14 +76,23 @@ pub(super) fn run(options: &Options, json: bool) -> Outcome {
     })
 }
 
-fn on_own_threads(name: String, node: impl Future<Output = Outcome>) -> Outcome {
-    log::name_store(&name);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+fn named_runtime(name: String) -> Outcome<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
         .worker_threads(service_threads())
         .on_thread_start(move || log::name_store(&name))
         .enable_all()
-        .build();
-    let ended = runtime.while_("start the executor")?.block_on(node);
+        .build()
+        .while_("start the executor")
+}
+
+fn on_own_threads<F: Future<Output = Outcome>>(
+    name: String,
+    node: impl FnOnce(Handle) -> F,
+) -> Outcome {
+    log::name_store(&name);
+    let main = named_runtime(name.clone())?;
+    let overflow = named_runtime(name)?;
+    let ended = main.block_on(node(overflow.handle().clone()));
     ended.inspect_err(|failure| {
         tracing::error!(
             why = failure.message(),

@@ -58,6 +58,17 @@ impl AppendLink {
         self.outstanding == 0 && !self.broken && !self.requests.is_closed()
     }
 
+    /// Waits until the stream is idle or broken. The caller bounds the wait, and may cancel it.
+    pub(super) async fn discard_late_answers(&mut self) {
+        while self.outstanding > 0 && !self.broken {
+            let message = self.answers.message().await;
+            // The peer repeats a rejection on the next stream.
+            if let Err(error) = self.answer(message) {
+                tracing::debug!(%error, "an abandoned append has failed");
+            }
+        }
+    }
+
     /// Sends `input`, yields an answer per request, ends with the input or with the first error.
     pub(super) fn run<'s, S>(
         &'s mut self,
@@ -230,5 +241,47 @@ fn request_to_wire(request: AppendEntriesRequest<TypeConfig>) -> v1::AppendReque
         prev_log_id: request.prev_log_id.map(wire::log_id_to_wire),
         entries: request.entries.iter().map(wire::entry_to_wire).collect(),
         leader_commit: request.leader_commit.map(wire::log_id_to_wire),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tonic::codec::{Codec, EncodeBody};
+    use tonic_prost::ProstCodec;
+
+    use super::*;
+    use crate::raft::types::Vote;
+
+    #[tokio::test]
+    async fn a_late_answer_keeps_the_stream_but_does_not_confirm_the_next_heartbeat() {
+        let (requests, _received) = mpsc::channel(IN_FLIGHT_MAX);
+        let (peer, answers) = mpsc::channel(1);
+        let mut codec = ProstCodec::<v1::AppendResponse, v1::AppendResponse>::default();
+        let body =
+            EncodeBody::new_client(codec.encoder(), ReceiverStream::new(answers), None, None);
+        let mut link = AppendLink {
+            requests,
+            answers: Streaming::new_request(codec.decoder(), body, None, None),
+            outstanding: 0,
+            broken: false,
+        };
+        for _ in 0..2 {
+            let heartbeat = futures::stream::iter([AppendEntriesRequest {
+                vote: Vote::new_committed(1, 1),
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: None,
+            }]);
+            let mut answers = link.run(heartbeat, Duration::from_secs(600)).boxed();
+            assert!(answers.next().now_or_never().is_none());
+            drop(answers);
+            assert!(link.discard_late_answers().now_or_never().is_none());
+            assert!(!link.is_idle());
+            let late = wire::append_response_to_wire(&Ok(None));
+            peer.send(Ok(late)).await.unwrap();
+            link.discard_late_answers().await;
+            assert!(link.is_idle());
+        }
     }
 }

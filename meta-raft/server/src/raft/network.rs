@@ -13,6 +13,7 @@ use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1;
 use heliofs_proto::v1::raft_transport_client::RaftTransportClient;
 use meta_transport::Dial;
+use meta_transport::accept::overflow::NODE_WINDOW_BYTES;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory};
@@ -52,7 +53,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_millis(250);
 /// After a snapshot was installed its peer is sent entries by then. From there on openraft keeps what it needs.
 const APPENDS_BEGIN_WITHIN: Duration = Duration::from_secs(30);
 /// Windows that hold a few of the largest appends, so that a round trip does not limit the rate.
-const WINDOW_BYTES: u32 = 16 << 20;
+const WINDOW_BYTES: u32 = NODE_WINDOW_BYTES;
 
 /// Metadata keys of every call between nodes.
 pub mod header {
@@ -470,6 +471,13 @@ impl PeerNetwork {
 
     async fn link(&mut self) -> RpcResult<&mut AppendLink> {
         self.follow_peer();
+        // openraft abandons a heartbeat after one interval. If the next one had to open a stream,
+        // it would need two round trips in that time, and so would every later one.
+        if self.commit_due.is_some()
+            && let Some(link) = &mut self.link
+        {
+            link.discard_late_answers().await;
+        }
         // Answers that nobody waited for would be taken for those of the next requests.
         if let Some(link) = self.link.take().filter(AppendLink::is_idle) {
             return Ok(self.link.insert(link));
