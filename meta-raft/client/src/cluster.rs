@@ -35,6 +35,7 @@ const KNOWN: &str = "known";
 /// Receive windows of HTTP/2: a full page of a directory, or a burst of replies, must not wait for window updates.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+const _: () = assert!(STREAM_WINDOW_BYTES != meta_transport::accept::overflow::NODE_WINDOW_BYTES);
 
 /// How a cluster is reached, and how long its calls wait.
 #[derive(Clone, Debug)]
@@ -395,6 +396,7 @@ impl Cluster {
     {
         let mut search = Search::new(self);
         loop {
+            let mut witness = None;
             for peer in self.order(None) {
                 let mut peer = peer;
                 // A redirect is followed at once; a second one from there is stale, so the round goes on.
@@ -424,6 +426,7 @@ impl Cluster {
                         Err(Answer::Elsewhere(hint, detail)) => {
                             search.note(&peer, &detail, true);
                             self.learn_leader(hint.clone());
+                            witness = Some((peer.clone(), hint.clone()));
                             match hint {
                                 Some(leader) if leader != peer => peer = leader,
                                 _ => break,
@@ -433,7 +436,11 @@ impl Cluster {
                 }
                 search.check()?;
             }
-            tokio::time::sleep(search.pace()).await;
+            let earliest = Instant::now() + search.pace();
+            if let Some((peer, named)) = witness {
+                crate::elections::await_election(self, peer, named).await;
+            }
+            tokio::time::sleep_until(earliest).await;
         }
     }
 }

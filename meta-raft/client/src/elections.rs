@@ -1,8 +1,10 @@
 //! Waits for a change of leader with one pending call at each node, instead of polling.
 
 use std::future::pending;
+use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use heliofs_proto::v1::{self, elections_client::ElectionsClient};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -10,6 +12,9 @@ use tonic::Code;
 
 use crate::backoff;
 use crate::cluster::Cluster;
+
+/// How long a call waits at one node, which may be partitioned, before it tries all nodes again.
+const ELECTION_WAIT: Duration = Duration::from_millis(500);
 
 /// How a wait at one node ended.
 pub(crate) enum Awaited {
@@ -53,6 +58,28 @@ pub(crate) async fn await_leader(
         }
         Err(_) => Awaited::Nothing,
     }
+}
+
+/// Waits briefly until `peer` knows of a leader other than the one that it has `named`. The polls
+/// of a whole fleet would otherwise occupy the nodes just when they have to vote.
+pub(crate) fn await_election(
+    cluster: &Cluster,
+    peer: String,
+    named: Option<String>,
+) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let ask = v1::AwaitLeaderRequest {
+            after_term: 0,
+            other_than: named.unwrap_or_default(),
+        };
+        let awaited = timeout(
+            backoff::jitter(ELECTION_WAIT),
+            await_leader(cluster, &peer, ask),
+        );
+        if let Ok(Awaited::Leader(leader)) = awaited.await {
+            cluster.learn_leader(Some(leader));
+        }
+    })
 }
 
 /// Ends when a node knows of a successor to the `leader` of `term`, or is unable to report one.

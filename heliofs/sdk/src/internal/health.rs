@@ -10,7 +10,7 @@ use heliofs_proto::v1::{StorageConfig, Volume, Welcome};
 use meta_client::{ErrorKind, Region, Session};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge, Opts, Registry};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between checks. Each check costs one metadata read and two small GET requests.
 pub const CHECK_EVERY: Duration = Duration::from_secs(3);
@@ -18,7 +18,10 @@ pub const CHECK_EVERY: Duration = Duration::from_secs(3);
 /// Longer than an election, so that a change of leader does not take all gateways out of service.
 const RESPOND_WITHIN: Duration = Duration::from_secs(5);
 
-/// How often the successor of an ended session is looked for. This needs no I/O.
+/// About as long as an election.
+const LEASE_WAIT: Duration = Duration::from_secs(2);
+
+/// How often a new lease or the successor of an ended session is looked for. This needs no I/O.
 const POLL_SESSION: Duration = Duration::from_millis(100);
 
 /// Why a client cannot serve.
@@ -237,6 +240,22 @@ pub async fn reconnected(session: impl Fn() -> Option<Session>, welcome: &Arc<We
     }
 }
 
+/// Like [`reconnected`], but ignores a mere change of leader. A new leader is busy with resuming
+/// all sessions, and a check from each client would cost it another connection and request.
+pub(crate) async fn relocated(session: impl Fn() -> Option<Session>, welcome: &Arc<Welcome>) {
+    let mut latest = Arc::clone(welcome);
+    while is_same_location(welcome, &latest) {
+        reconnected(&session, &latest).await;
+        let Some(session) = session() else { return };
+        latest = session.welcome();
+    }
+}
+
+fn is_same_location(one: &Welcome, other: &Welcome) -> bool {
+    let role = |it: &Welcome| (it.session, it.cluster_id, it.mirror, it.read_only);
+    role(one) == role(other) && one.storage == other.storage && one.second == other.second
+}
+
 /// Yields a part of a running client, which may be replaced at any time.
 type Current<T> = Box<dyn Fn() -> Option<T> + Send + Sync>;
 
@@ -279,14 +298,33 @@ impl SessionHealth {
     async fn run(self: Arc<Self>) {
         while let Some(session) = (self.session)() {
             let welcome = session.welcome();
-            let round = async {
+            let check = async {
+                self.await_lease(&session).await;
                 self.check(&session).await;
-                sleep(CHECK_EVERY).await;
             };
             tokio::select! {
-                () = round => {}
-                () = reconnected(&self.session, &welcome) => {}
+                () = check => {}
+                // The check may be waiting for a leader that is gone.
+                () = reconnected(&self.session, &welcome) => continue,
             }
+            let is_unready = self.health.unready().is_some();
+            tokio::select! {
+                () = sleep(CHECK_EVERY) => {}
+                () = reconnected(&self.session, &welcome), if is_unready => {}
+                () = relocated(&self.session, &welcome) => {}
+            }
+        }
+    }
+
+    /// A lease that is only late spares the check its request. Otherwise all clients of an
+    /// overloaded or new leader would add to its load.
+    async fn await_lease(&self, session: &Session) {
+        if self.health.unready().is_some() || session.welcome().mirror || (self.probe)().is_some() {
+            return;
+        }
+        let until = Instant::now() + LEASE_WAIT;
+        while !session.lease_valid() && Instant::now() < until {
+            sleep(POLL_SESSION).await;
         }
     }
 
@@ -337,5 +375,27 @@ impl Readiness for SessionHealth {
             // A source that has just stepped down is not trusted until it has been checked.
             false => welcome.mirror,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_promotion_or_new_credentials_cause_a_check_but_an_election_does_not() {
+        let causes_check = |change: fn(&mut Welcome)| {
+            let mut welcome = Welcome::default();
+            change(&mut welcome);
+            !is_same_location(&Welcome::default(), &welcome)
+        };
+        assert!(!causes_check(|it| (it.node, it.term) = (2, 2)));
+        assert!(causes_check(|it| it.cluster_id = 2));
+        assert!(causes_check(|it| it.mirror = true));
+        assert!(causes_check(|it| it
+            .storage
+            .get_or_insert_default()
+            .secret_key
+            .push('x')));
     }
 }

@@ -97,7 +97,7 @@ pub async fn follow(
             () = stop.cancelled() => return,
             () = sleep(LOOK_EVERY) => {}
             // After a promotion, the same bucket may come with credentials that can write.
-            () = health::reconnected(&session, &latest) => {}
+            () = health::relocated(&session, &latest) => {}
         }
         let Some(session) = session() else { return };
         latest = session.welcome();
