@@ -27,6 +27,8 @@ PUBLISHED_BYTES = 2048
 PUBLISHERS_MIN = 25
 # For ten times the clients. Batching makes the framing vary.
 GROWTH_MAX = 1.5
+# Clients that started together poll together, so a shorter sample of idle traffic can miss that.
+POLL_SECONDS = 10
 
 
 def opens(bench: Bench, result: Result) -> None:
@@ -83,7 +85,7 @@ def publishing_bytes(
 ) -> float:
     """The bytes for each file, without the heartbeats that idle clients get as well."""
     workers = [Worker(it, f"publish-{len(clients)}", bench.settings.seed) for it in clients]
-    at_once = bench.settings.busy(len(workers))
+    at_once = max(PUBLISHERS_MIN, bench.settings.busy(len(workers)))
     phase("Publish the first files")
     clients[-1].call("mkdir", f"{workers[-1].top}/checkpoints")
     publish_one = partial(Worker.publish, size=PUBLISHED_BYTES)
@@ -113,6 +115,6 @@ def idle_bytes_per_second(bench: Bench, cluster: Cluster) -> float:
     # The first sample may include the aftermath of earlier operations.
     for _ in range(2):
         with bench.measure(cluster, [], "Idle") as idle:
-            time.sleep(2)
+            time.sleep(POLL_SECONDS)
         rates.append(idle.sent() / idle.seconds)
     return min(rates)
