@@ -8,6 +8,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use heliofs_sdk::{Config, Volume};
+use meta_client::{ClusterOptions, Dial, Token};
+use meta_transport::{Files, Tls};
 use support::cluster::{HELIOFS, run};
 use support::mirror::{catch_up, mirror_of};
 use support::{Capture, Cluster, Load, Mount, Proxy, free_ports, scratch, wait_for};
@@ -248,4 +251,45 @@ fn with_tls_alone_nobody_on_the_way_reads_names_contents_or_tokens() {
             assert_eq!(is_heard, !tls, "{what}, with TLS: {tls}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_serves_clients_beyond_its_64th_connection_and_then_stops_cleanly() {
+    let directory = scratch();
+    certify(directory.path(), HOST, &[]);
+    let flags = flags(directory.path(), &["--tls-required"]);
+    let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+    let mut cluster = Cluster::with_dirs(1, |_, _| None, &flags);
+    cluster.format_file("crowded", &[]);
+    let token = Token::from_file(&cluster.token_file).unwrap();
+    let files = Files {
+        ca: directory.path().join("ca.pem"),
+        own: None,
+    };
+    let options = ClusterOptions {
+        dial: Dial::new(Some(Tls::load(files, false).unwrap())),
+        ..ClusterOptions::default()
+    };
+    // Each client keeps its connection, so the later ones move to the node's second runtime.
+    let peers = vec![cluster.nodes[0].address()];
+    let clients: Vec<_> = (0..70)
+        .map(|_| meta_client::Cluster::new(peers.clone(), token.clone(), options.clone()))
+        .collect();
+    for client in &clients {
+        assert_eq!(client.list_volumes().await.unwrap().len(), 1);
+    }
+    let mut config = Config::new(token);
+    config.tls_ca = Some(directory.path().join("ca.pem"));
+    let url = cluster.volume_url("crowded");
+    let volume = Volume::open(&url, config).await.unwrap();
+    volume.write("file", "content").await.unwrap();
+
+    cluster.stop_node(0);
+    let log = fs::read_to_string(cluster.directory.join("node-1.log")).unwrap();
+    for sign in ["panicked", "calls are still in progress"] {
+        assert!(!log.contains(sign), "{log}");
+    }
+    cluster.start_node(0);
+    assert_eq!(volume.read("file").await.unwrap(), "content");
+    volume.close().await.unwrap();
 }
