@@ -173,6 +173,9 @@ fn a_token_shows_its_directory_and_mounts_keep_to_theirs() {
     let mount = Mount::with_token(&cluster, VOLUME, &ann, &[]);
     fs::write(mount.join("kept"), "kept").unwrap();
     File::open(mount.join("kept")).unwrap().sync_all().unwrap();
+    let (volume, file) = (cluster.volume_url(VOLUME), ann.to_str().unwrap());
+    let clone = ["clone", &volume, "/kept", "/copy", "--token-file", file];
+    cluster.run(&clone).failure(1, "a directory token cannot");
     // A token of the whole volume would put another tree below open programs.
     let secret = fs::read(&cluster.token_file).unwrap();
     fs::write(&ann, secret).unwrap();

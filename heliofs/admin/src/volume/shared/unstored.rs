@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
-use heliofs_sdk::{Error, Result};
+use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 
 /// One question lasts this long; less than an operation may take.
@@ -94,6 +94,14 @@ async fn store(session: &Session, below: u64, say: impl Fn(String)) -> Result<()
             Ok(Answer::Stored(stored)) => stored,
             // A node of an earlier release, where mounts are asked file by file.
             Err(ClientError::Verdict(FsError::Invalid)) => return Ok(()),
+            Err(ClientError::Verdict(FsError::NotPermitted))
+                if session.welcome().directory != 0 =>
+            {
+                let why = "a directory token cannot make the volume's mounts flush their data";
+                return Err(Error::new(why)
+                    .with_kind(ErrorKind::PermissionDenied)
+                    .hint("use an access token for the whole volume"));
+            }
             Ok(other) => return Err(Error::new(format!("unexpected response {other:?}"))),
             Err(error) => return Err(error.into()),
         };
