@@ -26,8 +26,7 @@ pub struct Cloned {
     /// The size of the files.
     pub bytes: u64,
     /// Whether directories of the source changed before they had been copied. Files that were
-    /// created or removed during the copy may then be missing from it. Without a usable changelog,
-    /// so may files that were moved again and again.
+    /// created or removed during the copy may then be missing from it.
     pub source_changed: bool,
 }
 
@@ -50,7 +49,7 @@ pub fn require_root() -> Result<()> {
 ///
 /// Fails unless the process runs as root, if `from` or the parent of `to` is missing, if `to`
 /// exists, and if a mount cannot flush data that was closed before this call. Fails with
-/// [`ErrorKind::Stale`] if files of the source are moved faster than they can be traced.
+/// [`ErrorKind::Stale`] if the copy might lack a file that was in the source throughout.
 pub async fn clone(
     target: &Target,
     from: &Path,
@@ -76,7 +75,8 @@ pub async fn clone_in(
     cloner.run(from, to).await?;
     let (entries, bytes) = cloner.copied();
     let source_changed = cloner.source_changed();
-    cloner.close(progress);
+    // This ends the progress bar.
+    drop(cloner);
     // A failure would rule out trees that are in use, and remove the last copy of deleted files.
     if source_changed {
         progress.note(

@@ -103,7 +103,7 @@ fn name_of_now() -> String {
 ///
 /// Fails unless the process runs as root, if the name is invalid or taken, if `directory` is not a
 /// directory outside `/.snapshots`, and if a mount cannot flush data that was closed before. Fails
-/// with [`ErrorKind::Stale`] if files of `directory` are moved faster than they can be traced.
+/// with [`ErrorKind::Stale`] if the snapshot might lack a file that was in `directory` throughout.
 pub async fn create(
     target: &Target,
     directory: &Path,
@@ -154,9 +154,7 @@ async fn make(
     cloner
         .run(inside, &PathBuf::from(DIRECTORY).join(name))
         .await?;
-    let copied = cloner.copied();
-    cloner.close(progress);
-    Ok(copied)
+    Ok(cloner.copied())
 }
 
 /// Makes `/.snapshots` unless it exists.

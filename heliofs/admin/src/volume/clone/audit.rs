@@ -26,7 +26,7 @@ use self::trace::{Trace, Verdict};
 use super::cloner::{DIRECTORIES_AT_ONCE, ENTRIES, Kind};
 
 /// How often the whole tree is listed before an audit without the changelog gives up.
-const PASSES_MAX: usize = 3;
+const PASSES_MAX: usize = 8;
 
 /// How often the directories that have changed are listed between two such passes.
 const ROUNDS_MAX: usize = 8;
@@ -157,8 +157,6 @@ pub(super) struct Findings {
     pub(super) uncopied: HashMap<u64, (u64, Bytes)>,
     /// The copy of each directory.
     pub(super) copies: HashMap<u64, u64>,
-    /// Why there was no usable changelog, if the source did not pause either.
-    pub(super) unverified: Option<String>,
 }
 
 /// Where and when an [`Audit`] begins.
@@ -209,7 +207,6 @@ impl<'a> Audit<'a> {
         let findings = Findings {
             uncopied: HashMap::new(),
             copies: listings.iter().map(|(copy, it)| (it.0, *copy)).collect(),
-            unverified: None,
         };
         Self {
             session,
@@ -222,30 +219,40 @@ impl<'a> Audit<'a> {
         }
     }
 
-    /// Looks for every inode that has been in the source since `start`. Fails if the changelog shows
-    /// that one may have escaped.
+    /// Fails unless it has seen every inode that has been in the source since `start`.
     pub(super) async fn run(mut self, start: Start) -> Result<Findings> {
         // The changelog of a directory token omits moves from directories that no longer exist.
-        let reason = if self.session.welcome().directory != 0 {
-            "a directory token sees only a part of the changelog".to_owned()
+        let (reason, hint) = if self.session.welcome().directory != 0 {
+            (
+                "its directories keep changing".to_owned(),
+                "use an access token for the whole volume, or pause the writers",
+            )
         } else {
             match Trace::new(&mut self, start).run().boxed().await? {
                 Verdict::Complete => return Ok(self.findings),
-                Verdict::KeepsMoving => return Err(keeps_moving()),
-                Verdict::NoChangelog(error) => format!("the changelog is unavailable: {error}"),
+                Verdict::KeepsMoving => {
+                    return Err(unverified(
+                        "files are moved faster than they can be traced",
+                        "try again, or pause the programs that keep renaming files",
+                    ));
+                }
+                Verdict::NoChangelog(error) => (
+                    format!("it keeps changing, and the changelog is unavailable: {error}"),
+                    "try again, or pause the writers",
+                ),
             }
         };
         for _ in 0..PASSES_MAX {
-            let is_captured = self.capture_busy().await?;
+            if !self.capture_busy().await? {
+                continue;
+            }
             let mut idle: Vec<u64> = self.fingerprints.keys().copied().collect();
             idle.retain(|it| !self.busy.contains(it));
-            if self.changed_among(idle).await?.is_empty() && is_captured {
+            if self.changed_among(idle).await?.is_empty() {
                 return Ok(self.findings);
             }
         }
-        // A failure would rule out every tree in which two programs keep creating files.
-        self.findings.unverified = Some(reason);
-        Ok(self.findings)
+        Err(unverified(&reason, hint))
     }
 
     /// Lists the busy directories until it has their entries at one moment. They are few, so that
@@ -339,11 +346,10 @@ impl<'a> Audit<'a> {
     }
 }
 
-fn keeps_moving() -> Error {
-    Error::new(
-        "cannot verify that the copy has every file of the source: files are moved faster than \
-         they can be traced",
-    )
+fn unverified(reason: &str, hint: &str) -> Error {
+    Error::new(format!(
+        "cannot verify that the copy has every file of the source: {reason}"
+    ))
     .with_kind(ErrorKind::Stale)
-    .hint("nothing was copied; try again, or pause the programs that keep renaming files")
+    .hint(format!("nothing was copied; {hint}"))
 }

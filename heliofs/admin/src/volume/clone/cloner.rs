@@ -95,8 +95,6 @@ pub(crate) struct Cloner<'a> {
     /// The volume's time when the first inode of the copy was created.
     began: OnceLock<i64>,
     source_changed: AtomicBool,
-    /// Why the audit could not verify the copy.
-    unverified: OnceLock<String>,
     manifest: Mutex<Manifest>,
 }
 
@@ -135,7 +133,6 @@ impl<'a> Cloner<'a> {
             bytes: AtomicU64::new(0),
             began: OnceLock::new(),
             source_changed: AtomicBool::new(false),
-            unverified: OnceLock::new(),
             manifest: Mutex::default(),
         }
     }
@@ -160,17 +157,6 @@ impl<'a> Cloner<'a> {
     /// Whether a directory changed after the copy had begun and before its entries were copied.
     pub(crate) fn source_changed(&self) -> bool {
         self.source_changed.load(Ordering::Relaxed)
-    }
-
-    /// Ends the progress bar, and warns if the audit could not verify the copy.
-    pub(crate) fn close(self, progress: &dyn Progress) {
-        drop(self.bar);
-        if let Some(reason) = self.unverified.get() {
-            progress.note(&format!(
-                "warning: a file that was moved again and again during the copy may be missing, \
-                 because the source's directories never stopped changing and {reason}"
-            ));
-        }
     }
 
     fn root(&self) -> v1::Caller {

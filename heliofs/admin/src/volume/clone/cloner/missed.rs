@@ -39,10 +39,6 @@ impl Cloner<'_> {
         let manifest = std::mem::take(&mut *self.manifest.lock());
         let audit = Audit::new(self.source, &self.kind, manifest, hidden);
         let findings = audit.run(start).await?;
-        if let Some(reason) = &findings.unverified {
-            self.unverified.get_or_init(|| reason.clone());
-            self.source_changed.store(true, Ordering::Relaxed);
-        }
         let inos: Vec<u64> = findings.uncopied.keys().copied().collect();
         let mut attrs = stream::iter(inos)
             .map(|ino| self.unless_removed(ino))
