@@ -164,6 +164,25 @@ impl Session {
         self.beside(options, &fresh, opens, Start::New).await
     }
 
+    /// Ends the session of a dead process, which releases its locks and delegations.
+    ///
+    /// Errors: the leader is unreachable, or that session has ended already.
+    #[deprecated(note = "use `Session::recover`, which keeps the locks")]
+    pub async fn end_abandoned(&self, identity: &SessionState) -> Result<(), AttachError> {
+        let options = SessionOptions {
+            watcher: None,
+            arrival: None,
+            ..self.shared().options.clone()
+        };
+        let latest = SessionState {
+            next_attempt: u64::MAX / 2,
+            ..identity.clone()
+        };
+        let abandoned = self.beside(options, &latest, &[], Start::New).await?;
+        abandoned.detach().await;
+        Ok(())
+    }
+
     pub(super) fn beside(
         &self,
         options: SessionOptions,
