@@ -7,7 +7,7 @@ pub mod read;
 mod storage;
 pub mod write;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -19,6 +19,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use self::read::gather::Reader;
 use self::storage::Storage;
 use self::write::backlog::Backlog;
+use self::write::dirty::DirtyFiles;
 use self::write::inline::InlinePolicy;
 use self::write::loss::LossLog;
 use self::write::mover::Mover;
@@ -48,7 +49,7 @@ pub(crate) struct Data {
     pub(crate) mover: Arc<Mover>,
     pub(crate) loss_log: Arc<LossLog>,
     /// Inodes with uncommitted data.
-    pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
+    pub(crate) dirty: DirtyFiles,
     /// The last removed files whose data was never stored: the cluster would let a slow program open them without it.
     pub(crate) dropped: Mutex<VecDeque<u64>>,
     /// Notified when unflushed data may have lost its delegation.
@@ -84,7 +85,7 @@ impl Data {
             reader,
             backlog,
             uploader,
-            dirty: Mutex::default(),
+            dirty: DirtyFiles::default(),
             dropped: Mutex::default(),
             unprotected: tokio::sync::Notify::new(),
         })

@@ -14,12 +14,13 @@
 //! - `at_end`: keeps appends at the end of a file that other clients change
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order
-//! - [`flusher`]: what flushes by age and under pressure
+//! - [`flusher`]: what flushes by age and under pressure; `dirty`: the files that it looks at
 
 pub(crate) mod at_end;
 pub(crate) mod backlog;
 pub(crate) mod closed;
 pub mod conflict;
+pub(crate) mod dirty;
 mod duplicates;
 pub mod flush;
 pub mod flusher;

@@ -163,7 +163,7 @@ impl Kernel {
             (first, offset != how.offset)
         };
         if first {
-            self.data.dirty.lock().insert(inode.ino, inode.clone());
+            self.data.dirty.insert(inode.clone());
         }
         if moved {
             // Another mount has appended. The kernel put the bytes where it believed the end to be.

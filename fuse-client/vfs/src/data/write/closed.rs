@@ -147,7 +147,7 @@ impl Recovery {
             state.pieces.kept = Some(inherited.into_kept());
             inode.promise.lock().is_closed = true;
         }
-        data.dirty.lock().insert(inode.ino, inode.clone());
+        data.dirty.insert(inode.clone());
         self.protect(inode, found).await;
     }
 

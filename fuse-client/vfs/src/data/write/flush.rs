@@ -751,7 +751,7 @@ impl Data {
             state.dirty_since = None;
             inode.mark_synced();
             if dirty.get(&inode.ino).is_some_and(|known| inode.is(known)) {
-                dirty.remove(&inode.ino);
+                dirty.remove(inode.ino);
             }
             drop(dirty);
             self.storage.remove_loose_records(&mut state);

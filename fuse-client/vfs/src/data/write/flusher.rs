@@ -13,7 +13,7 @@ use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 
-/// How often it looks for old data.
+/// How often it looks for old data, while there are dirty files.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Groups of files flushed at once.
@@ -83,7 +83,7 @@ impl Flusher {
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
-                _ = tick.tick() => {}
+                () = self.data.dirty.next_tick(&mut tick) => {}
                 () = self.data.cx.coherence.budget.pressure() => {}
             }
             // Under pressure every write wakes this up, and a look goes through all dirty files: not before something can be done

@@ -170,7 +170,7 @@ impl Recovery {
         state.dirty_since = Some(Instant::now());
         self.data.storage.remove_loose_records(&mut state);
         drop(state);
-        self.data.dirty.lock().insert(inode.ino, inode.clone());
+        self.data.dirty.insert(inode.clone());
     }
 
     /// Opens a file of which records were found, with its hold. Returns what is noted of it, too.
