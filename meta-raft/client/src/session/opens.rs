@@ -136,6 +136,11 @@ impl Opens {
         old.map(|(ino, _)| *ino).collect()
     }
 
+    /// Whether any file is open under a read lease alone.
+    pub(super) fn has_leased(&self) -> bool {
+        !self.leased.is_empty()
+    }
+
     /// The stream has ended, so the next hello registers what is open under a read lease.
     pub(super) fn broke(&mut self) {
         for (ino, _) in self.leased.drain() {

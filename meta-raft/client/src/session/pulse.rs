@@ -57,6 +57,18 @@ impl Pulse {
         self.due = self.due.or(due.then_some(now));
     }
 
+    /// The least time until [`Self::tick`] makes another ping due.
+    pub(super) fn until_next(&self, every: Duration, now: BootInstant) -> Duration {
+        let last = if self.is_due() {
+            Some(now)
+        } else {
+            self.last_sent
+        };
+        last.map_or(Duration::ZERO, |last| {
+            (last + every).saturating_duration_since(now)
+        })
+    }
+
     /// Whether a ping waits to be sent.
     pub(super) fn is_due(&self) -> bool {
         self.due.is_some()

@@ -35,6 +35,9 @@ const LEND_FOR: Duration = Duration::from_millis(50);
 /// The kernel starts a timeout only when the thread that asked runs again, and rounds it up.
 const LEND_SLACK: Duration = Duration::from_millis(250);
 
+/// How long a recall waits after a name was lent.
+pub(super) const LENT_FOR: Duration = LEND_FOR.saturating_add(LEND_SLACK);
+
 enum Known {
     /// An encoded `Opened`. That is compact, and does not keep the buffer of its frame alive.
     File(Box<[u8]>),
@@ -194,7 +197,7 @@ impl ReadLeases {
         if !is_hot {
             return Duration::ZERO;
         }
-        self.lent.insert(parent, now + LEND_FOR + LEND_SLACK);
+        self.lent.insert(parent, now + LENT_FOR);
         LEND_FOR.min(lease_left)
     }
 

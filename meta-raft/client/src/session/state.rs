@@ -171,6 +171,8 @@ pub(super) struct State {
     locks: HeldLocks,
     /// See [`State::asked_to_store`]; of the stream of now.
     calls: HashMap<u64, u64>,
+    /// The `Welcome.passed_over` for which `Session::declare_delegated` holds.
+    declared_at: Option<u64>,
     pulse: Pulse,
     /// See `SessionOptions::proxies`.
     pub(super) proxies: Option<watch::Receiver<v1::ProxyUse>>,
@@ -196,6 +198,7 @@ impl State {
             phase: Phase::Broken,
             next_id: 1,
             calls: HashMap::new(),
+            declared_at: None,
             pending: HashMap::new(),
             outbox: VecDeque::new(),
             stalled: VecDeque::new(),
@@ -662,6 +665,7 @@ impl State {
         again.sort_unstable();
         self.parked = again.into_iter().map(|(_, id)| id).collect();
         self.unpark();
+        self.send_declaration();
         self.holds.attached(self.welcome.passed_over)
     }
 
@@ -762,6 +766,11 @@ impl State {
             }
             self.pulse.tick(every, now);
         }
+    }
+
+    /// The least time until [`Self::ping_if_due`] makes another ping due.
+    pub(super) fn until_ping(&self, every: Duration, now: BootInstant) -> Duration {
+        self.pulse.until_next(every, now)
     }
 
     /// Whether the leader has been silent for this long.

@@ -158,6 +158,16 @@ impl State {
         }
     }
 
+    /// The least time until a request reaches `deadline`, including one that is submitted later.
+    pub(in crate::session) fn until_expiry(&self, deadline: Duration, now: Instant) -> Duration {
+        let awaited = self
+            .pending
+            .values()
+            .filter(|it| it.bounded && it.caller.is_some());
+        let oldest = awaited.map(|it| it.submitted).min().unwrap_or(now);
+        deadline.saturating_sub(now.saturating_duration_since(oldest))
+    }
+
     /// Fails what has waited for longer than `deadline`, or for a second while the token is refused. A mutation that was sent stays,
     /// without its caller: its sequence is resolved only by its reply.
     pub(in crate::session) fn expire(

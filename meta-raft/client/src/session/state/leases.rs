@@ -33,6 +33,11 @@ impl State {
         }
     }
 
+    /// Whether [`Self::tend_read_leases`] may have work soon.
+    pub(in crate::session) fn has_timed_read_leases(&self) -> bool {
+        self.read_leases.lent_until().is_some() || self.opens.has_leased()
+    }
+
     /// Sends what has become due with time.
     pub(in crate::session) fn tend_read_leases(&mut self, now: Instant) {
         for ino in self.read_leases.due(now) {
