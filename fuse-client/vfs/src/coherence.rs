@@ -481,8 +481,14 @@ impl Coherence {
 
     /// Forgets what this mount knows of others' files and names.
     fn forget(&self) {
-        // In this order: a directory that is being asked for is leased by now, or finds the cache in another generation.
         self.cache.forget_all();
+        self.suspend();
+    }
+
+    /// Gives up delegated directories, and what open handles use without a look at the lease. The
+    /// generation must change first, so that a directory which is being requested is either
+    /// delegated by now or declined.
+    fn suspend(&self) {
         self.ahead.suspend();
         for inode in self.inodes.all() {
             inode.suspend_content();
@@ -703,14 +709,15 @@ impl Watcher for Coherence {
 
     fn lease_lost(&self) {
         // What the kernel was told runs out with the lease. Its pages don't: if the lease stays away they go, too.
-        self.forget();
+        self.cache.lease_lost();
+        self.suspend();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::name;
+    use crate::fixtures::{at, name};
 
     /// Inodes whose attributes, and names by directory, that the kernel is to forget.
     fn waiting(coherence: &Coherence) -> (HashSet<u64>, HashSet<(u64, Bytes)>) {
@@ -721,6 +728,39 @@ mod tests {
                 .flat_map(|(parent, outdated)| outdated.names.into_iter().map(move |n| (parent, n)))
                 .collect(),
         )
+    }
+
+    #[test]
+    fn cached_attributes_outlast_a_lease_but_not_a_stream() {
+        let coherence = Coherence::new(10, 10, 1 << 20);
+        let (cache, before) = (&coherence.cache, coherence.cache.generation());
+        let put = |ino| {
+            let attr = v1::Attr {
+                ino,
+                ..Default::default()
+            };
+            cache.put_attr(before, &attr, at(3));
+        };
+        let cached = || Vec::from_iter((5..9).filter(|ino| cache.attr(*ino).is_some()));
+        put(5);
+        put(6);
+        coherence.lease_lost();
+        for ino in [6, 8] {
+            coherence.invalidated(&v1::Invalidation {
+                ino,
+                attr: true,
+                position: Some(at(4).into()),
+                ..Default::default()
+            });
+        }
+        // These responses were under way.
+        put(7);
+        put(8);
+        assert_eq!(cached(), [5, 7]);
+        coherence.forget_all();
+        coherence.lease_lost();
+        put(7);
+        assert!(cached().is_empty());
     }
 
     #[test]

@@ -86,7 +86,8 @@ impl Context {
             .spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// Cached answers may be used.
+    /// Cached answers may be used. Ask before reading the cache: without a lease it keeps its
+    /// entries, but they are only hints.
     pub(crate) fn trusted(&self) -> bool {
         self.session.load().lease_valid()
     }

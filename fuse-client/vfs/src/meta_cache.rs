@@ -7,6 +7,8 @@
 //! empties everything and starts a new generation; answers to questions of an older generation are not kept. They still outdate what
 //! is older: a change that was sent again to a new leader is told to its own mount by nothing but its reply.
 //!
+//! An expired lease loses no invalidation, so the entries outlast it: see `MetaCache::lease_lost`.
+//!
 //! Delegated directories are pinned here: see the module `pinned`.
 
 mod bare;
@@ -35,7 +37,7 @@ const SHARDS: usize = 16;
 /// Entries of one directory that a prefetch fetches at once.
 pub const PREFETCH_ENTRIES: u32 = 512;
 
-/// Which forgetting the question was asked under; taken before the question.
+/// Changes whenever the lease ends or the cache is emptied. It is taken before a request is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Generation(u64);
 
@@ -117,6 +119,8 @@ struct Shard {
     epoch: Epoch,
     /// Whatever was evicted was at most at this position; answers that are older might be older than what was evicted.
     floor: Position,
+    /// The generation that began when the cache was last emptied.
+    emptied: Generation,
 }
 
 /// See the module.
@@ -150,6 +154,7 @@ impl MetaCache {
             retained_pages: HashMap::new(),
             epoch: Position::START.epoch,
             floor: Position::START,
+            emptied: Generation(0),
         };
         Self {
             shards: (0..SHARDS).map(|_| Mutex::new(shard())).collect(),
@@ -167,10 +172,6 @@ impl MetaCache {
     /// To be taken before a question is sent.
     pub fn generation(&self) -> Generation {
         Generation(self.generation.load(Ordering::Acquire))
-    }
-
-    fn is_current(&self, generation: Generation) -> bool {
-        self.generation() == generation
     }
 
     /// Attributes of `ino` and their position.
@@ -193,7 +194,7 @@ impl MetaCache {
     pub fn put_attr(&self, generation: Generation, attr: &v1::Attr, at: Position) {
         let mut shard = self.lock_shard(attr.ino);
         shard.saw_epoch(at.epoch);
-        if !self.is_current(generation) {
+        if !shard.accepts(generation) {
             let known = shard.nodes.peek(&attr.ino).and_then(|node| node.attr);
             if known.is_none_or(|(_, known)| known < at) {
                 shard.invalidate_attr(attr.ino, at);
@@ -297,7 +298,7 @@ impl MetaCache {
         if shard.pinned.contains_key(&parent) {
             return;
         }
-        if !self.is_current(generation) {
+        if !shard.accepts(generation) {
             drop(shard);
             return self.name_changed(parent, name, at);
         }
@@ -364,7 +365,7 @@ impl MetaCache {
     /// This mount created `ino` as an empty directory at `at`: every name in it is known to be absent.
     pub fn put_new_directory(&self, generation: Generation, ino: u64, at: Position) {
         let mut shard = self.lock_shard(ino);
-        if self.is_current(generation)
+        if shard.accepts(generation)
             && let Some(node) = self.node(&mut shard, ino, at)
             && node.dir.is_none()
         {
@@ -384,7 +385,7 @@ impl MetaCache {
     /// Every page of a listing was put here: names that are not known don't exist, unless knowledge was lost meanwhile.
     pub fn listed(&self, generation: Generation, ino: u64, listing: u64) {
         let mut shard = self.lock_shard(ino);
-        if self.is_current(generation)
+        if shard.accepts(generation)
             && let Some(dir) = shard.dir(ino)
             && dir.listing == Some(listing)
         {
@@ -415,7 +416,7 @@ impl MetaCache {
         at: Position,
     ) {
         let mut shard = self.lock_shard(ino);
-        if self.is_current(generation)
+        if shard.accepts(generation)
             && let Some(node) = self.node(&mut shard, ino, at)
             && at >= node.xattr_floor
         {
@@ -519,17 +520,29 @@ impl MetaCache {
     /// Empties everything; answers to questions asked before are not kept. Only the versions of a mounted kernel's pages
     /// stay, for the next open to compare.
     pub fn forget_all(&self) {
-        // All shards are locked while the generation changes: a writer holds its shard's lock when it compares.
-        let mut shards: Vec<_> = self.shards.iter().map(Mutex::lock).collect();
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        let mut shards = self.next_generation();
         for shard in &mut shards {
             shard.nodes.clear();
-            shard
-                .pinned
-                .values_mut()
-                .for_each(|pinned| pinned.at = None);
+            shard.emptied = self.generation();
         }
         self.memory.bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// The session's lease has ended. Delegated directories are no longer known, because they may be
+    /// revoked. Everything else stays, and responses that are under way are still kept: the next
+    /// lease comes either behind all invalidations on the same stream, or after [`Self::forget_all`].
+    pub(crate) fn lease_lost(&self) {
+        drop(self.next_generation());
+    }
+
+    /// Returns all shards locked, because a writer holds its shard's lock when it compares.
+    fn next_generation(&self) -> Vec<MutexGuard<'_, Shard>> {
+        let mut shards: Vec<_> = self.shards.iter().map(Mutex::lock).collect();
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        for pinned in shards.iter_mut().flat_map(|it| it.pinned.values_mut()) {
+            pinned.at = None;
+        }
+        shards
     }
 }
 
@@ -543,6 +556,11 @@ pub(crate) fn position_of(told: Option<v1::Position>) -> Position {
 pub struct Stale;
 
 impl Shard {
+    /// Whether the leader still reports changes of what it has responded in `generation`.
+    fn accepts(&self, generation: Generation) -> bool {
+        generation.0 >= self.emptied.0
+    }
+
     fn dir(&mut self, ino: u64) -> Option<&mut Dir> {
         self.nodes.get_mut(&ino)?.dir.as_deref_mut()
     }

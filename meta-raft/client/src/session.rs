@@ -174,6 +174,7 @@ pub trait Watcher: Send + Sync {
     fn forget_all(&self);
 
     /// The lease ran out. Changes by others are still pushed on this stream, if it lives: they come before the lease is renewed.
+    /// Otherwise [`Watcher::forget_all`] does. A cache that is used only while [`Session::lease_valid`] may thus keep its entries.
     fn lease_lost(&self) {
         self.forget_all();
     }

@@ -107,6 +107,17 @@ fn a_listing_makes_a_directory_complete_unless_knowledge_was_lost() {
 }
 
 #[test]
+fn only_the_names_of_delegated_directories_end_with_the_lease() {
+    let (cache, before) = cache();
+    cache.put_new_directory(before, 10, at(3));
+    pinned::Pins::of(&cache).pin(11, HashMap::new(), at(3));
+    cache.lease_lost();
+    assert!(matches!(cache.lookup(10, b"a"), Found::Absent(_)));
+    assert!(matches!(cache.lookup(11, b"a"), Found::Unknown { .. }));
+    assert_ne!(cache.generation(), before);
+}
+
+#[test]
 fn forgetting_refuses_answers_to_older_questions() {
     let (cache, before) = cache();
     cache.put_attr(before, &attr(5, 1), at(3));

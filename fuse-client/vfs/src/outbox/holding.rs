@@ -34,7 +34,10 @@ impl Outbox {
             return;
         }
         let known = self.cx.coherence.cache.attr(attr.ino);
-        if known.is_none_or(|(_, known)| known != at) || session.id() != self.cx.session().id() {
+        if known.is_none_or(|(_, known)| known != at)
+            || !self.cx.is_current(made)
+            || session.id() != self.cx.session().id()
+        {
             session.return_directory(ino);
         } else if self.cx.options.defer_names {
             if !state.granted_on(session.id(), *attr, made.reply.terms, at) {

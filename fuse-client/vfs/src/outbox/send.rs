@@ -196,7 +196,12 @@ impl Outbox {
         self.cx.forget_told(&reply);
         let known = {
             let mut state = self.cx.coherence.ahead.lock();
-            let (known, mut made) = state.took_effect(done, at);
+            let (mut known, mut made) = state.took_effect(done, at);
+            // They were computed here, and miss what others have changed after a revocation. The
+            // end of the lease suspends the delegations, but may not have been noticed yet.
+            if !self.cx.trusted() || generation != self.cx.generation() {
+                known.clear();
+            }
             state.saw_terms(reply.terms);
             // Without a lease of its own it is this mount's only as long as the directory that names it is.
             made.retain(|ino| !session.holds_directory(Ino(*ino)));

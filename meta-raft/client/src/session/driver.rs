@@ -394,7 +394,7 @@ impl Shared {
         }
     }
 
-    /// Notices that the lease has run out since its last pong; caches forget before anything else happens.
+    /// Notices that the lease has run out since its last pong; the watcher hears of it before any renewal.
     pub(super) fn check_lease(&self, now: BootInstant) {
         let mut lost = self.lease_lost.lock();
         if !*lost && !self.lease.valid_at(now) {
@@ -577,7 +577,8 @@ impl Driver {
                 tracing::info!(peer, trouble, "session: the connection was lost; resuming");
             }
             self.shared.broke(format!("{peer}: {trouble}"));
-            // Before anybody hears a hello of ours: the next leader takes it for our word that nothing is cached any more.
+            // Before anybody hears a hello of ours: the next leader takes it for our word that no cache is in use.
+            // The lease cannot return before `resume` has emptied the caches.
             self.shared.lease.revoke();
             self.shared.check_lease(BootInstant::now());
             if !is_suspended {
