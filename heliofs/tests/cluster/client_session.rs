@@ -491,7 +491,14 @@ async fn a_blocking_lock_is_granted_cancelled_and_released_with_its_session() {
         .into_iter()
         .map(|(_, status)| status.unwrap().sessions.len());
     assert_eq!(sessions.max(), Some(1), "the detached session is gone");
-    first.detach().await;
+    // So does a session that another process ends for it.
+    let third = nodes.session(None).await;
+    let identity = first.suspend().await.unwrap();
+    assert!(third.test_lock(lock(4)).await.unwrap().is_some());
+    #[expect(deprecated, reason = "release 0.2.0 has it")]
+    third.end_abandoned(&identity).await.unwrap();
+    assert_eq!(third.test_lock(lock(4)).await.unwrap(), None);
+    third.detach().await;
     nodes.stop().await;
 }
 
