@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{ANSWER_WITHIN, Region, Reign, Standing, greatest, look, look_at_all, pick, standing};
+use super::{Region, Reign, Standing, greatest, look, look_at_all, pick, standing};
 use crate::cluster::Cluster;
 use crate::error::{AttachError, ClusterError};
 
@@ -154,24 +154,9 @@ impl RegionSet {
         while self.discovers() {
             tokio::time::sleep(next_pause).await;
             next_pause = pause;
-            if !wrote || self.has_several() || self.has_stepped_down().await {
-                self.discover(wrote).await;
-            }
+            self.discover(wrote).await;
         }
         pending().await
-    }
-
-    /// Whether the only cluster, which was the source, says that it no longer is. This takes one
-    /// request, while a survey also asks for the nodes' addresses, which a session is told anyway.
-    async fn has_stepped_down(&self) -> bool {
-        self.0.wants_source.store(true, Ordering::Relaxed);
-        let region = self.get(0);
-        let asked = tokio::time::timeout(ANSWER_WITHIN, region.cluster.get_volume(&region.volume));
-        match asked.await {
-            Ok(Ok(volume)) => !Standing::from(volume).reign.writes,
-            // The session reports an unreachable cluster, and the next poll asks again.
-            Ok(Err(_)) | Err(_) => false,
-        }
     }
 
     /// Whether another region is known, or may become known.
