@@ -143,6 +143,7 @@ bench-alone: ## Making, appending to and removing 10,000 files where another mou
 	@benches/alone
 
 bench-objects: ## Small PUTs, a large GET and a long listing, beside juicefs gateway
+	@benches/objects-memory
 	@benches/objects
 
 bench-python: ## The Python package beside s3fs through the gateway; WHEEL=FILE: one that is built
