@@ -422,7 +422,7 @@ impl<'a> Cloner<'a> {
             }
             Err(error) => return Err(error.into()),
         };
-        self.note(|it| it.listed(pair.target, pair.source.ino, &page));
+        self.note(|it| it.listed(pair.target, pair.source.ino));
         // A name that was removed before this listing has left no other trace.
         if page.dir.map(|it| it.ctime) > self.began.get().copied() {
             self.source_changed.store(true, Ordering::Relaxed);
@@ -485,8 +485,7 @@ impl<'a> Cloner<'a> {
             let reply = match self.change(self.root(), op).await {
                 Ok(reply) if (1..=entries.len()).contains(&reply.files.len()) => reply,
                 Ok(_) => return Err(Error::new("the cluster sent an unexpected response")),
-                // With a directory token, one removed file rejects the whole command. A lasting
-                // reason, such as a full quota, is reported for the file that runs into it.
+                // A lasting reason, such as a full quota, is reported for the file that meets it.
                 Err(ClientError::Verdict(_)) => break,
                 Err(error) => return Err(error.into()),
             };

@@ -1,90 +1,97 @@
 //! Lists the source once, and then looks up the names that [`Moves`] suspects until none is left.
 
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;
+
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
 
-use bytes::Bytes;
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
-use heliofs_proto::ids::{Ino, Position};
-use heliofs_proto::limits::SYMLINK_BYTES_MAX;
-use heliofs_proto::v1::{self, Attr, FileKind, request, response};
-use heliofs_sdk::Result;
-use meta_client::{ChangelogItem, ClusterError, Session};
+use heliofs_proto::ids::Position;
+use heliofs_proto::v1::{Attr, FileKind};
+use heliofs_sdk::{Error, Result};
+use tokio::time::{Instant, timeout_at};
 
 use super::moves::{Event, Moves, Place};
-use super::{Audit, DIRECTORIES_AT_ONCE, Start, events, list, read};
+use super::reader::{Lookup, Reader, get_attr, list, look_up, path_of, walk};
+use super::{Audit, Start, events, unverified};
+use crate::volume::clone::cloner::DIRECTORIES_AT_ONCE;
 
 /// Each round follows a file at least one move further.
 const ROUNDS_MAX: usize = 64;
 
-/// The listing reads the changelog whenever it has grown by so many commands. By default, nodes
-/// keep ten times as many entries.
-const UNREAD_MAX: u64 = 5000;
+/// A long listing reads the changelog this often, before the nodes trim it. All volumes share one
+/// log, so this volume's position does not tell how soon they will.
+const READ_LOG_EVERY: Duration = Duration::from_secs(1);
 
 const LOOKUPS_AT_ONCE: usize = 256;
 
-pub(super) enum Verdict {
-    Complete,
-    KeepsMoving,
-    NoChangelog(ClusterError),
-}
-
 pub(super) struct Trace<'a, 'b> {
     audit: &'b mut Audit<'a>,
+    reader: &'b dyn Reader,
     start: Start,
     moves: Moves,
     /// How far the changelog has been read.
-    log: Result<Position, ClusterError>,
+    log: Position,
     /// The files with new hard links whose age has been checked.
     checked: HashSet<u64>,
 }
 
 impl<'a, 'b> Trace<'a, 'b> {
-    pub(super) fn new(audit: &'b mut Audit<'a>, start: Start) -> Self {
+    pub(super) fn new(audit: &'b mut Audit<'a>, reader: &'b dyn Reader, start: Start) -> Self {
         Self {
             audit,
+            reader,
             start,
             moves: Moves::default(),
-            log: Ok(start.position),
+            log: start.position,
             checked: HashSet::new(),
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<Verdict> {
-        let mut unlisted: HashSet<u64> = self.audit.fingerprints.keys().copied().collect();
+    pub(super) async fn run(mut self) -> Result<()> {
+        let mut unlisted: BTreeSet<u64> = self.audit.findings.copies.keys().copied().collect();
         let mut previous = BTreeSet::new();
         for _ in 0..ROUNDS_MAX {
             self.list_below(unlisted).await?;
-            self.read_log(self.moves.end()).await;
-            if let Err(error) = self.log {
-                return Ok(Verdict::NoChangelog(error));
-            }
+            self.read_log_to(self.moves.end()).await?;
             let places = self.suspects().await?;
             if places.is_empty() {
-                return Ok(Verdict::Complete);
+                return Ok(());
             }
             // A file that moves back and forth is caught only by looking in both places at once.
             let both: Vec<Place> = places.union(&previous).cloned().collect();
             unlisted = self.inspect(both).await?;
             previous = places;
         }
-        Ok(Verdict::KeepsMoving)
+        Err(unverified(
+            "files are moved faster than they can be traced",
+            "try again, or pause the programs that keep renaming files",
+        ))
     }
 
-    async fn list_below(&mut self, mut known: HashSet<u64>) -> Result<()> {
-        let session = self.audit.session;
+    async fn list_below(&mut self, mut known: BTreeSet<u64>) -> Result<()> {
+        let reader = self.reader;
         let mut waiting: Vec<u64> = known.iter().copied().collect();
         let mut running = FuturesUnordered::new();
+        let mut due = Instant::now() + READ_LOG_EVERY;
         loop {
             while running.len() < DIRECTORIES_AT_ONCE
                 && let Some(directory) = waiting.pop()
             {
-                running.push(list(session, directory));
+                running.push(list(reader, directory));
             }
-            let Some(listing) = running.try_next().await? else {
+            let Ok(next) = timeout_at(due, running.try_next()).await else {
+                self.read_log().await?;
+                due = Instant::now() + READ_LOG_EVERY;
+                continue;
+            };
+            let Some(listing) = next? else {
                 return Ok(());
             };
-            self.audit.record(&listing);
             self.moves.listed(listing.seq, listing.directory);
             match listing.ctime {
                 None => self.moves.found_removed(listing.seq),
@@ -92,59 +99,53 @@ impl<'a, 'b> Trace<'a, 'b> {
                 Some(_) => {}
             }
             for entry in &listing.entries {
-                if entry.kind == FileKind::Directory
-                    && !self
-                        .audit
-                        .excludes(listing.directory, &entry.name, entry.ino)
+                if self
+                    .audit
+                    .found(listing.directory, &entry.name, entry.ino, entry.kind)
+                    && entry.kind == FileKind::Directory
                     && !self.moves.is_listed(entry.ino)
                     && known.insert(entry.ino)
                 {
                     waiting.push(entry.ino);
                 }
             }
-            self.read_log(listing.seq.saturating_sub(UNREAD_MAX)).await;
         }
     }
 
     /// Reads the changelog to its end, unless it has been read up to `needed`.
-    async fn read_log(&mut self, needed: u64) {
-        while let Ok(after) = self.log
-            && after.seq < needed
-        {
-            self.log = self.read_log_after(after).await;
-        }
-    }
-
-    async fn read_log_after(&mut self, after: Position) -> Result<Position, ClusterError> {
-        let region = self.audit.session.region();
-        let mut log = region.cluster.follow(&region.volume, after, false);
-        while let Some(item) = log.next().await? {
-            if let ChangelogItem::Entry(entry) = item
-                && let Some(op) = entry.command.and_then(|it| it.op)
-            {
-                for event in events::of_command(&op, |ino| self.audit.is_copied_file(ino)) {
-                    self.moves.record(log.position().seq, event);
-                }
+    async fn read_log_to(&mut self, needed: u64) -> Result<()> {
+        while self.log.seq < needed {
+            let before = self.log;
+            self.read_log().await?;
+            if self.log == before {
+                return Err(no_changelog(format_args!("it ends at position {before}")));
             }
         }
-        if log.position() == after {
-            return Err(ClusterError::Invalid(format!(
-                "the changelog ends early, at position {after}"
-            )));
+        Ok(())
+    }
+
+    async fn read_log(&mut self) -> Result<()> {
+        let mut log = self.reader.changelog(self.log);
+        while let Some((position, op)) = log.try_next().await.map_err(no_changelog)? {
+            self.log = position;
+            let Some(op) = op else { continue };
+            for event in events::of_command(&op, |ino| self.audit.is_copied_file(ino)) {
+                self.moves.record(position.seq, event);
+            }
         }
-        Ok(log.position())
+        Ok(())
     }
 
     /// Leaves out the hard links of files that need no search, such as those published by `link`.
     async fn suspects(&mut self) -> Result<BTreeSet<Place>> {
-        let session = self.audit.session;
+        let reader = self.reader;
         let suspects = self.moves.suspects();
-        let linked: Vec<u64> = suspects.linked.difference(&self.checked).copied().collect();
+        let linked: BTreeSet<u64> = suspects.linked.difference(&self.checked).copied().collect();
         if linked.is_empty() {
             return Ok(suspects.places);
         }
         let mut attrs = stream::iter(linked)
-            .map(|ino| async move { (ino, get_attr(session, ino).await) })
+            .map(|ino| async move { (ino, get_attr(reader, ino).await) })
             .buffer_unordered(LOOKUPS_AT_ONCE);
         while let Some((ino, attr)) = attrs.next().await {
             self.checked.insert(ino);
@@ -169,14 +170,14 @@ impl<'a, 'b> Trace<'a, 'b> {
     }
 
     /// Looks the places up, and returns the directories there that must be listed.
-    async fn inspect(&mut self, places: Vec<Place>) -> Result<HashSet<u64>> {
-        let session = self.audit.session;
+    async fn inspect(&mut self, places: Vec<Place>) -> Result<BTreeSet<u64>> {
+        let reader = self.reader;
         let lookups: Vec<Lookup> = stream::iter(places)
-            .map(|place| look_up(session, place))
+            .map(|place| look_up(reader, place))
             .buffer_unordered(LOOKUPS_AT_ONCE)
             .try_collect()
             .await?;
-        let (mut unlisted, mut paths) = (HashSet::new(), HashMap::new());
+        let (mut unlisted, mut paths) = (BTreeSet::new(), HashMap::new());
         for Lookup { place, attr, seq } in lookups {
             let is_directory = attr.is_some_and(|it| it.kind() == FileKind::Directory);
             if let Some(attr) = attr.filter(|it| self.is_wanted(it)) {
@@ -186,7 +187,7 @@ impl<'a, 'b> Trace<'a, 'b> {
                 } else {
                     let path = match paths.entry(place.directory) {
                         Entry::Occupied(known) => known.into_mut(),
-                        Entry::Vacant(new) => new.insert(path_of(session, place.directory).await?),
+                        Entry::Vacant(new) => new.insert(path_of(reader, place.directory).await?),
                     };
                     let Some(mut path) = path.clone() else {
                         continue;
@@ -215,7 +216,7 @@ impl<'a, 'b> Trace<'a, 'b> {
     /// Whether `ino` is inside the source, or `None` if it no longer has this path. One request
     /// reads the whole path, so moves of the directories on it cannot mislead the audit.
     async fn locate(&mut self, path: &[Vec<u8>], ino: u64) -> Result<Option<bool>> {
-        let (attrs, at) = self.audit.session.walk(path.join(&b'/').into()).await?;
+        let (attrs, seq) = walk(self.reader, path).await?;
         let Some(attr) = attrs.get(path.len()).filter(|it| it.ino == ino) else {
             return Ok(None);
         };
@@ -226,7 +227,7 @@ impl<'a, 'b> Trace<'a, 'b> {
         });
         if !is_inside {
             if attr.kind() == FileKind::Directory {
-                self.found_outside(at.seq, &attrs, path);
+                self.found_outside(seq, &attrs, path);
             } else if attr.nlink > 1 {
                 self.moves.shared.insert(ino);
             } else {
@@ -253,53 +254,6 @@ impl<'a, 'b> Trace<'a, 'b> {
     }
 }
 
-struct Lookup {
-    place: Place,
-    attr: Option<Attr>,
-    seq: u64,
-}
-
-async fn look_up(session: &Session, place: Place) -> Result<Lookup> {
-    let ask = request::Body::Lookup(v1::Lookup {
-        parent: place.directory,
-        name: Bytes::copy_from_slice(&place.name),
-    });
-    let (body, seq) = read(session, ask).await?;
-    let attr = attr_in(body);
-    Ok(Lookup { place, attr, seq })
-}
-
-async fn get_attr(session: &Session, ino: u64) -> Result<Option<Attr>> {
-    let (body, _) = read(session, request::Body::GetAttr(v1::GetAttr { ino })).await?;
-    Ok(attr_in(body))
-}
-
-fn attr_in(body: Option<response::Body>) -> Option<Attr> {
-    match body {
-        Some(response::Body::Attr(attr)) => Some(attr),
-        _ => None,
-    }
-}
-
-/// The names from the root to a directory, or `None` if a move got in the way. Unlike
-/// [`Session::path_of`], it preserves names that are not UTF-8.
-async fn path_of(session: &Session, mut directory: u64) -> Result<Option<Vec<Vec<u8>>>> {
-    let mut path = Vec::new();
-    // No longer path can be resolved, and moves could lead this loop in a circle.
-    for _ in 0..SYMLINK_BYTES_MAX / 2 {
-        if directory == Ino::ROOT.0 {
-            path.reverse();
-            return Ok(Some(path));
-        }
-        let Some(attr) = get_attr(session, directory).await? else {
-            break;
-        };
-        let siblings = list(session, attr.parent).await?.entries;
-        let Some(entry) = siblings.iter().find(|it| it.ino == directory) else {
-            break;
-        };
-        path.push(entry.name.to_vec());
-        directory = attr.parent;
-    }
-    Ok(None)
+fn no_changelog(why: impl std::fmt::Display) -> Error {
+    unverified(&format!("the changelog is unavailable: {why}"), "try again")
 }

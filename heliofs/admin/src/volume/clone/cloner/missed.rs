@@ -37,8 +37,8 @@ impl Cloner<'_> {
             time: top.ctime,
         };
         let manifest = std::mem::take(&mut *self.manifest.lock());
-        let audit = Audit::new(self.source, &self.kind, manifest, hidden);
-        let findings = audit.run(start).await?;
+        let audit = Audit::new(&self.kind, manifest, hidden);
+        let findings = audit.run(self.source, start).await?;
         let inos: Vec<u64> = findings.uncopied.keys().copied().collect();
         let mut attrs = stream::iter(inos)
             .map(|ino| self.unless_removed(ino))
