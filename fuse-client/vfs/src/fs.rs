@@ -65,6 +65,7 @@ pub struct Fs {
     pub(crate) data: Arc<Data>,
     names: Arc<Names>,
     pub(crate) kernel: Arc<Kernel>,
+    upkeep: Arc<Upkeep>,
 }
 
 impl std::fmt::Debug for Fs {
@@ -92,13 +93,14 @@ impl Fs {
         let data = Data::new(&outbox, store, staging, abandoned);
         let names = Names::new(&data);
         let kernel = Kernel::new(&names);
-        Upkeep::start(&kernel, unnamed);
+        let upkeep = Upkeep::start(&kernel, unnamed);
         Arc::new(Self {
             cx,
             outbox,
             data,
             names,
             kernel,
+            upkeep,
         })
     }
 
@@ -107,7 +109,9 @@ impl Fs {
     ///
     /// Errors: the session is gone, or nobody answers; the records stay where they are, and the file system is to be stopped.
     pub async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
-        Recovery::new(&self.data).resume(found).await
+        Recovery::new(&self.data).resume(found).await?;
+        self.upkeep.resumed();
+        Ok(())
     }
 
     /// Ends the background. Call it after [`Fs::flush_all`].

@@ -21,7 +21,7 @@ mod segments;
 mod space;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::SegmentId;
@@ -43,23 +43,26 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Pause between two attempts to begin a session anew.
 const RENEW_PAUSE: Duration = Duration::from_millis(500);
 
-/// See the module. It lives as long as its tasks.
+/// See the module.
 pub(crate) struct Upkeep {
     cx: Arc<Context>,
     outbox: Arc<Outbox>,
     data: Arc<Data>,
     kernel: Arc<Kernel>,
+    /// The data of earlier processes has been taken over, so a flush includes it.
+    has_resumed: AtomicBool,
 }
 
 impl Upkeep {
     /// `unnamed`: segments that were stored and that no commit will name.
-    pub(crate) fn start(kernel: &Arc<Kernel>, unnamed: UnboundedReceiver<SegmentId>) {
+    pub(crate) fn start(kernel: &Arc<Kernel>, unnamed: UnboundedReceiver<SegmentId>) -> Arc<Self> {
         let (cx, outbox, data) = (&kernel.cx, &kernel.outbox, &kernel.data);
         let upkeep = Arc::new(Self {
             cx: cx.clone(),
             outbox: outbox.clone(),
             data: data.clone(),
             kernel: kernel.clone(),
+            has_resumed: AtomicBool::new(false),
         });
         let (runtime, options) = (&cx.runtime, &cx.options);
         runtime.spawn(upkeep.clone().run_events());
@@ -76,7 +79,7 @@ impl Upkeep {
             runtime.spawn(upkeep.clone().run_deletions());
         }
         if options.read_only {
-            return;
+            return upkeep;
         }
         let files = data.clone();
         runtime.spawn(outbox.clone().run_ahead(move |fate| match fate {
@@ -98,8 +101,9 @@ impl Upkeep {
         cx.spawn_until_stop(upkeep.clone().run_space());
         runtime.spawn(upkeep.clone().run_reports());
         if let Some(options) = options.compaction.clone() {
-            runtime.spawn(upkeep.run_compaction(options));
+            runtime.spawn(upkeep.clone().run_compaction(options));
         }
+        upkeep
     }
 
     /// Waits for `work`. `None`: the mount has ended first.

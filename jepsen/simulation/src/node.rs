@@ -1,7 +1,7 @@
 //! A node in one term, as the product's leader sees it.
 
 use std::future::{pending, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -13,7 +13,7 @@ use meta_core::query::{list_inline, read_inline};
 use meta_leader::chores::Chore;
 use meta_leader::hub::VolumeSessions;
 use meta_leader::leadership::Leadership;
-use meta_leader::{Caller, Failed, ProposeError, ReadError, Rights, reads};
+use meta_leader::{Caller, Failed, ProposeError, ReadError, Rights, gather, reads};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -96,6 +96,21 @@ impl Node {
         })
     }
 
+    async fn store(
+        &self,
+        volume: &VolumeSessions,
+        ask: v1::StoreAll,
+    ) -> Result<v1::Response, Failed> {
+        self.round().await?;
+        let until = Instant::now() + Duration::from_millis(ask.wait_ms.into());
+        let stored = gather::store_for_copy(volume, &ask, until).await?;
+        let answer = Some(Answer::Stored(stored));
+        Ok(v1::Response {
+            body: Some(v1::response::Body::Maintained(v1::Maintained { answer })),
+            ..Default::default()
+        })
+    }
+
     /// Dead segments have no time of grace here.
     async fn deletions(
         &self,
@@ -164,6 +179,9 @@ impl meta_leader::Node for Node {
             Chore::Maintain(v1::Maintain {
                 ask: Some(ask @ (Ask::ListInline(_) | Ask::ReadInline(_))),
             }) => Box::pin(self.maintain(volume, ask)),
+            Chore::Maintain(v1::Maintain {
+                ask: Some(Ask::StoreAll(ask)),
+            }) => Box::pin(self.store(volume, ask)),
             Chore::Copies(_) | Chore::Maintain(_) => {
                 Box::pin(ready(Ok(reads::refusal(FsError::NotSupported))))
             }

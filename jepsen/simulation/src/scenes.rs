@@ -4,8 +4,10 @@
 mod appends;
 mod backlog;
 mod conflict;
+mod copies;
 mod covered;
 mod crash;
+mod lapse;
 mod leases;
 mod locks;
 mod long_open;
@@ -79,6 +81,8 @@ pub(crate) enum Scene {
     LeasedOpen,
     /// A mount that has written a file is cut off, and reads it again after another mount has replaced the content.
     CutOffWriter,
+    /// A mount's lease is renewed late, while another mount changes what it has cached. Its stream may break.
+    LateRenewal,
     /// A mount dies with read leases of what another mount then writes.
     DeadReader,
     /// A distant mount reads all files of a directory, and their writer removes them.
@@ -159,6 +163,10 @@ pub(crate) enum Scene {
     StrictFrees,
     /// A mount with a lock and unflushed files is evicted. It may be partitioned.
     Evicted,
+    /// Two trees are flushed for a snapshot, while a writer elsewhere is dead or has no bucket.
+    CopyBesideWriters,
+    /// A tree is flushed for a snapshot after a closed file in it has lost its delegation.
+    CopyOfLateData,
 }
 
 impl Scene {
@@ -195,6 +203,7 @@ impl Scene {
             Self::LeasedReads => leases::leased_reads(&cluster, &a, &b).await,
             Self::LeasedOpen => leases::leased_open(&cluster, &a, &b).await,
             Self::CutOffWriter => leases::cut_off_writer(&a, &b).await,
+            Self::LateRenewal => lapse::late_renewal(&cluster, &a, &b).await,
             Self::DeadReader => leases::dead_reader(&a, &b).await,
             Self::DistantTree => trees::distant_tree(&a, &b).await,
             Self::OpenedAhead => trees::opened_ahead(&a, &b).await,
@@ -242,6 +251,8 @@ impl Scene {
             Self::IdleClientsVanish | Self::HoldersVanish | Self::StrictFrees => {
                 vanishing::play(&cluster, &a, &b, self).await
             }
+            Self::CopyBesideWriters => copies::beside_writers(&cluster, &a, &b).await,
+            Self::CopyOfLateData => copies::of_late_data(&cluster, &b).await,
             Self::Evicted => vanishing::evicted(&cluster, &a, &b).await,
         };
         if let Err(error) = played {

@@ -93,6 +93,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("early-hold", Some("held-again"), "histories"),
         ("late-waits", Some("crossed"), "liveness"),
         ("trust-stays", Some("cut-off-writer"), "histories"),
+        ("trust-stays", Some("late-renewal"), "histories"),
         ("quiet-change", None, ""),
         ("hasty-writer", Some("leased-reads"), "histories"),
         ("unreported-open", Some("leased-open"), "open files"),
@@ -149,6 +150,11 @@ fn holds(scene: &str, long: u32) {
 }
 
 #[test]
+fn a_late_renewal_keeps_the_cache_and_hides_no_change() {
+    holds("late-renewal", 600);
+}
+
+#[test]
 fn a_writer_that_is_cut_off_does_not_read_its_own_outdated_file() {
     holds("cut-off-writer", 200);
 }
@@ -201,6 +207,16 @@ fn a_dead_client_costs_only_what_it_held_and_a_slow_one_keeps_it() {
 #[test]
 fn an_evicted_client_loses_its_lock_and_keeps_its_other_closed_files() {
     holds("evicted", 200);
+}
+
+#[test]
+fn a_snapshot_waits_only_for_the_writers_of_its_tree() {
+    holds("copy-beside-writers", 200);
+}
+
+#[test]
+fn a_snapshot_has_closed_files_that_have_lost_their_delegation() {
+    holds("copy-of-late-data", 100);
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! Finds the delegations in a tree from their index, so that work on the tree waits for no other.
+//! Finds the delegations in a tree, so that work on the tree waits for no other.
 
 pub(crate) mod entries;
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Ino, VolumeId};
@@ -23,6 +23,9 @@ const PAGE: usize = 256;
 /// This many entries of a directory are read at once, which takes a few milliseconds.
 const NEWEST_MAX: usize = 4096;
 
+/// A tree with more entries is not walked, since that would take more than a few milliseconds.
+const WALK_ENTRIES_MAX: usize = 2048;
+
 /// How often a wait looks for sessions whose lease has ended.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -33,6 +36,52 @@ pub(crate) fn found<T>(result: Result<T, QueryError>) -> Result<Option<T>, Corru
         Err(QueryError::Refused(_)) => Ok(None),
         Err(QueryError::Corrupt(corruption)) => Err(corruption),
     }
+}
+
+/// The inodes in these trees whose records name a holder, or `None` if the trees are too large.
+pub(crate) fn walk(
+    view: &impl View,
+    volume: VolumeId,
+    tops: &[u64],
+) -> Result<Option<Vec<u64>>, Corruption> {
+    let (mut directories, mut held, mut left) = (tops.to_vec(), Vec::new(), WALK_ENTRIES_MAX);
+    while let Some(ino) = directories.pop() {
+        let page = query::read_dir(view, volume, Ino(ino), 0, left as u32, true);
+        let Some(page) = found(page)? else { continue };
+        left -= page.entries.len();
+        if !page.end || left == 0 {
+            return Ok(None);
+        }
+        held.extend(page.dir.filter(|dir| dir.held).map(|dir| dir.ino));
+        for attr in page.entries.iter().filter_map(|entry| entry.attr) {
+            if attr.kind() == FileKind::Directory {
+                directories.push(attr.ino);
+            } else if attr.held {
+                held.push(attr.ino);
+            }
+        }
+    }
+    Ok(Some(held))
+}
+
+/// A page of the index that ends with a whole session. Unflushed data moves from the delegation of
+/// a directory to that of its file, so two views of one session could miss both.
+fn whole_sessions(
+    view: &impl View,
+    volume: VolumeId,
+    only: Option<u64>,
+    after: Option<Claim>,
+) -> Result<VecDeque<Claim>, Corruption> {
+    let mut page = claims::list(view, volume, Kind::Delegation, only, after, PAGE)?;
+    let mut read = page.len();
+    while read == PAGE {
+        let last = page.last().copied();
+        let session = last.map(|it| it.session);
+        let more = claims::list(view, volume, Kind::Delegation, session, last, PAGE)?;
+        read = more.len();
+        page.extend(more);
+    }
+    Ok(page.into())
 }
 
 /// Tells which inodes are in some trees, and reads each ancestor once.
@@ -137,6 +186,27 @@ pub(crate) struct Delegation {
 }
 
 impl VolumeSessions {
+    /// The indexed sessions that may have an unrevoked delegation in the tree at `top`, and perhaps
+    /// others. A small tree is walked, so that delegations elsewhere cost nothing.
+    pub(crate) async fn holders_below(&self, top: u64) -> Result<HashSet<u64>, Corruption> {
+        let walked = self.records.snapshot_view(|view| {
+            let Some(inos) = walk(view, self.id, &[top])? else {
+                return Ok(None);
+            };
+            let mut holders = HashSet::new();
+            for ino in inos.into_iter().chain([top]) {
+                let holds = query::holds(view, self.id, Ino(ino))?;
+                holders.extend(holds.iter().flatten().map(|it| it.session));
+            }
+            Ok::<_, Corruption>(Some(holders))
+        })?;
+        if let Some(holders) = walked {
+            return Ok(holders);
+        }
+        let held = self.delegations(Whose::AllBut(0), &[top], |_| true).await?;
+        Ok(held.iter().map(|it| it.session).collect())
+    }
+
     /// The indexed delegations that matter in the trees at `tops`. For a file, that of its
     /// directory counts too.
     pub(crate) async fn delegations(
@@ -161,12 +231,16 @@ impl VolumeSessions {
             );
         }
         let are_files = covering.len() == tops.len();
-        let mut after: Option<Claim> = None;
+        let (mut page, mut after, mut is_last) = (VecDeque::new(), None, false);
         loop {
-            after = self.records.snapshot_view(|view| {
-                let page = claims::list(view, self.id, Kind::Delegation, only, after, PAGE)?;
+            self.records.snapshot_view(|view| {
+                if page.is_empty() {
+                    page = whole_sessions(view, self.id, only, after)?;
+                    (after, is_last) = (page.back().copied(), only.is_some() || page.len() < PAGE);
+                    page.retain(|it| whose != Whose::AllBut(it.session));
+                }
                 let pause_at = trees.entries_read + NEWEST_MAX;
-                for claim in page.iter().filter(|it| whose != Whose::AllBut(it.session)) {
+                for claim in std::iter::from_fn(|| page.pop_front()).take(PAGE) {
                     let kind = if covering.contains(&claim.ino) {
                         Some(FileKind::Directory)
                     } else if are_files && !tops.contains(&claim.ino) {
@@ -183,12 +257,12 @@ impl VolumeSessions {
                         });
                     }
                     if trees.entries_read >= pause_at {
-                        return Ok(Some(*claim));
+                        break;
                     }
                 }
-                Ok::<_, Corruption>(page.get(PAGE - 1).copied())
+                Ok::<_, Corruption>(())
             })?;
-            if after.is_none() {
+            if is_last && page.is_empty() {
                 all.retain(matters);
                 return self.without_outsiders(all, &trees, matters).await;
             }

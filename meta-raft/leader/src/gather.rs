@@ -44,8 +44,9 @@ async fn flushed(
     }
 }
 
-/// Like [`store_all`], before a tree or the volume is copied. A silent mount without a delegation
-/// there is not waited for. The set of awaited mounts only shrinks, so later failures cost nothing.
+/// Like [`store_all`], before a tree or the volume is copied. A mount without a delegation in the
+/// tree is not asked if it holds nothing else back, and is not waited for if it is silent. The set of
+/// awaited mounts only shrinks, so later failures cost nothing.
 ///
 /// Errors: the records are damaged.
 pub async fn store_for_copy(
@@ -62,9 +63,21 @@ pub async fn store_for_copy(
     let mut awaited: HashSet<u64> = ask.sessions.iter().copied().collect();
     // A revoked delegation counts too, because its data may still come.
     let mut bystanders = Bystanders::new(top, |_| true);
+    // All mounts are asked for the whole volume, and if the search takes too long.
+    let holders = if ask.below == 0 {
+        None
+    } else {
+        let search = tokio::time::timeout_at(until.into(), volume.holders_below(top));
+        search.await.ok().transpose()?
+    };
     loop {
         let now = Instant::now();
-        let wanted = |session: u64| awaited.is_empty() || awaited.contains(&session);
+        let delegated = volume.soft().fully_delegated();
+        let wanted = |session: u64| {
+            let is_unrelated = delegated.contains(&session)
+                && holders.as_ref().is_some_and(|it| !it.contains(&session));
+            !is_unrelated && (awaited.is_empty() || awaited.contains(&session))
+        };
         let mut left = volume.soft().unstored_among(call, wanted, now);
         let fails = left.iter().any(|(_, mount)| mount.files > 0);
         if !fails {

@@ -275,7 +275,9 @@ impl SessionStream {
                     self.respond(id, v1::Response::default());
                 }
                 Body::Stored(stored) => {
-                    self.volume.soft().stored(self.session, stored);
+                    if let Some(mut soft) = self.soft() {
+                        soft.stored(self.session, stored);
+                    }
                     self.respond(id, v1::Response::default());
                 }
                 Body::Lock(lock) => {

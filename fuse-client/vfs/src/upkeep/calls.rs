@@ -1,6 +1,7 @@
 //! The cluster asks for everything that this mount holds back: the volume is about to change hands, or to be copied.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use heliofs_proto::ids::Ino;
 
@@ -15,10 +16,35 @@ impl Upkeep {
         while let Some(Ok(())) = self.unless_stopped(calls.changed()).await {
             let call = *calls.borrow_and_update();
             if call != 0 {
+                let declaration = self.prepare_declaration();
                 let (files, why) = self.store_for_call().await;
+                if let Some(declare) = declaration
+                    && files == 0
+                {
+                    declare();
+                }
                 self.cx.session().stored(call, files, why);
             }
         }
+    }
+
+    /// The data of earlier processes has been taken over. It may lack delegations.
+    pub(crate) fn resumed(&self) {
+        self.has_resumed.store(true, Ordering::SeqCst);
+        if let Some(declare) = self.prepare_declaration()
+            && self.data.dirty.lock().is_empty()
+        {
+            declare();
+        }
+    }
+
+    /// Returns what tells the leader to go by this mount's delegations. Call that once all that is
+    /// acknowledged now has committed. With `--recall-wait`, data can always outlast its delegation.
+    fn prepare_declaration(&self) -> Option<impl FnOnce() + Send + use<>> {
+        let session = self.cx.session();
+        let passed_over = session.welcome().passed_over;
+        let may_declare = self.has_resumed.load(Ordering::SeqCst) && self.recall_wait().is_none();
+        may_declare.then_some(move || session.declare_delegated(passed_over))
     }
 
     /// Stores all that programs were told is written. How much of it can't be stored, and why.

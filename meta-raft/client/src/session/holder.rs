@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, request::Body};
 
+use super::driver::wake;
 use super::{Recalled, Session};
 use crate::error::ClientError;
 
@@ -37,6 +38,19 @@ pub(super) fn real_recalls(
 }
 
 impl Session {
+    /// Promises that a delegation covers every acknowledged change until it has committed. The copy
+    /// of a tree then ignores this session unless it has a delegation there. A revocation ends the
+    /// promise, so `passed_over` must be read from the welcome before checking that it holds.
+    #[doc(hidden)]
+    pub fn declare_delegated(&self, passed_over: u64) {
+        let shared = self.shared();
+        if shared.options.takes_leases || shared.options.takes_directories {
+            let mut state = shared.state.lock();
+            state.declare_delegated(passed_over);
+            wake(state);
+        }
+    }
+
     /// Responds to an attribute query and keeps the delegation. The leader repeats the query if
     /// the report is lost with the stream.
     pub fn report_unflushed(&self, report: v1::Unflushed) {

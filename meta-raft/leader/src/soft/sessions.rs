@@ -35,6 +35,8 @@ pub(crate) struct Session {
     pub(super) lock_waits: usize,
     /// Its latest response to a flush call on this stream.
     pub(super) stored: v1::Stored,
+    /// It has declared on this stream that its delegations cover all that it holds back.
+    pub(super) has_declared: bool,
 }
 
 impl Session {
@@ -53,6 +55,7 @@ impl Session {
             activity: None,
             lock_waits: 0,
             stored: v1::Stored::default(),
+            has_declared: false,
         }
     }
 

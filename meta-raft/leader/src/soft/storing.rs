@@ -1,6 +1,7 @@
 //! What mounts hold back: they have answered programs, and the cluster does not know of it yet. It is asked for before the volume
 //! changes hands, and before it is copied.
 
+use std::collections::HashSet;
 use std::time::Instant;
 
 use heliofs_proto::ids::ALL_HOLDS;
@@ -91,8 +92,29 @@ impl Soft {
         unstored
     }
 
-    /// A mount has stored what it held back when it was asked, or can't.
+    /// The sessions that hold nothing back outside the delegations that the records show.
+    pub(crate) fn fully_delegated(&self) -> HashSet<u64> {
+        let is_delegated = |session: &u64| {
+            self.sessions.get(*session).is_some_and(|it| it.has_declared)
+                && self.claims.is_indexed(*session)
+                // A declaration may have been on its way during the revocation.
+                && self.recalls.passed_over(*session) == 0
+        };
+        self.sessions
+            .other_holders(0)
+            .filter(is_delegated)
+            .collect()
+    }
+
+    /// A mount has stored what it held back when it was asked, or can't. With call 0, which is never
+    /// made, it declares that its delegations cover all that it holds back.
     pub fn stored(&mut self, session: u64, answer: v1::Stored) {
+        if answer.call == 0 {
+            if let Some(known) = self.sessions.get_mut(session) {
+                known.has_declared = true;
+            }
+            return;
+        }
         let requests = &mut self.grants.debts.requests;
         let asked = requests.number(session, Request::Flush);
         if asked == Some(answer.call) {

@@ -13,11 +13,8 @@ use meta_core::{Corruption, View};
 
 use super::holds::Wanted;
 use super::{SessionStream, all_returned};
-use crate::delegations::{Delegation, Trees, Whose, found};
+use crate::delegations::{Delegation, Trees, Whose, found, walk};
 use crate::{Failed, reads};
-
-/// A tree with more entries is not walked, since that would take more than a few milliseconds.
-const WALK_ENTRIES_MAX: usize = 2048;
 
 /// How long a rename may occupy its session's window before the session is told to ask again. A
 /// healthy mount flushes its closed files in about a second.
@@ -42,7 +39,7 @@ impl SessionStream {
         // A mount that returns a directory reveals all files that it has created or opened, so two
         // passes find whatever was closed before the rename began. More could starve the rename.
         for _ in 0..2 {
-            let walked = records.snapshot_view(|view| self.walk(view, &tops))?;
+            let walked = records.snapshot_view(|view| walk(view, self.volume.id, &tops))?;
             let is_walked = walked.is_some();
             let inos = match walked {
                 Some(inos) => inos,
@@ -131,28 +128,6 @@ impl SessionStream {
             }
         }
         Ok(tops)
-    }
-
-    /// The inodes in these trees whose records name a holder, or `None` if the trees are too large.
-    fn walk(&self, view: &impl View, tops: &[u64]) -> Result<Option<Vec<u64>>, Corruption> {
-        let (mut directories, mut held, mut left) = (tops.to_vec(), Vec::new(), WALK_ENTRIES_MAX);
-        while let Some(ino) = directories.pop() {
-            let page = query::read_dir(view, self.volume.id, Ino(ino), 0, left as u32, true);
-            let Some(page) = found(page)? else { continue };
-            left -= page.entries.len();
-            if !page.end || left == 0 {
-                return Ok(None);
-            }
-            held.extend(page.dir.filter(|dir| dir.held).map(|dir| dir.ino));
-            for attr in page.entries.iter().filter_map(|entry| entry.attr) {
-                if attr.kind() == FileKind::Directory {
-                    directories.push(attr.ino);
-                } else if attr.held {
-                    held.push(attr.ino);
-                }
-            }
-        }
-        Ok(Some(held))
     }
 
     /// The files in these trees that sessions without an index have open and whose records name a

@@ -46,7 +46,7 @@ pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result
     store(session, 0, say).await
 }
 
-/// Like [`store_all`], but a silent mount matters only if it has a delegation below `path`.
+/// Like [`store_all`], but only for the mounts that may hold something back below `path`.
 pub(crate) async fn store_below(
     session: &Session,
     path: &Path,

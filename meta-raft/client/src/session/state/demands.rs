@@ -1,9 +1,9 @@
 //! What the leader asks of a session's delegations. After a crash, it waits for the recovery.
 
 use heliofs_proto::ids::ALL_HOLDS;
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, request::Body};
 
-use super::State;
+use super::{Instant, State};
 use crate::session::Recalled;
 use crate::session::holder::real_recalls;
 
@@ -21,6 +21,22 @@ pub(in crate::session) struct Demands {
 }
 
 impl State {
+    /// See `Session::declare_delegated`.
+    pub(in crate::session) fn declare_delegated(&mut self, passed_over: u64) {
+        if self.declared_at.replace(passed_over) != Some(passed_over) {
+            self.send_declaration();
+        }
+    }
+
+    /// A declaration holds for one stream, and is repeated until delegations have been revoked.
+    pub(super) fn send_declaration(&mut self) {
+        if self.declared_at == Some(self.welcome.passed_over) {
+            let unasked = Body::Stored(v1::Stored::default());
+            // This fails only when the session is over.
+            let _: Result<_, _> = self.submit(unasked, None, Instant::now());
+        }
+    }
+
     /// Takes in these fields of a frame, and returns what is to be done now.
     pub(in crate::session) fn demanded(
         &mut self,

@@ -11,6 +11,7 @@ use super::*;
 use crate::claims::KEPT_FOR;
 use crate::gather::Stop;
 use crate::grants::Cached;
+use crate::grants::requests::Request;
 use crate::hub::{Hub, SessionTimings, VolumeSessions};
 use crate::interest::tests::entry;
 
@@ -449,6 +450,82 @@ async fn work_on_a_tree_waits_only_for_dead_sessions_with_a_delegation_there() {
         let waits = volume.soft().recall_from(0, ALL_DIRECTORIES, |_| true);
         let returned = volume.directories_returned(waits, below).now_or_never();
         assert_eq!(returned.is_some(), awaited.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_copy_asks_only_the_live_sessions_that_may_hold_something_back_in_its_tree() {
+    // The larger tree is not walked, and its index has several pages.
+    for (links, delegations) in [(0, 1), (2100, 600)] {
+        let mut log = Log::new(meta_core::claims::CORE_LEVEL);
+        let [top, elsewhere] = ["a", "b"].map(|name| log.make(1, name, FileKind::Directory));
+        let (ino, [outside, inside]) = (log.make(top, "filler", FileKind::File), log.sessions);
+        for name in 0..links {
+            let (parent, name) = (top, name.to_string().into());
+            log.run(Op::Link(v1::Link { ino, parent, name }));
+        }
+        let places = std::iter::repeat_n((outside, elsewhere), delegations);
+        for (name, (session, parent)) in places.chain([(inside, top)]).enumerate() {
+            let inos = vec![log.run(Op::Create(v1::Create {
+                parent,
+                name: format!("file-{name}").into(),
+                kind: FileKind::File as i32,
+                ..Default::default()
+            }))];
+            log.run(Op::Hold(v1::Hold {
+                session,
+                inos,
+                ..Default::default()
+            }));
+        }
+        let (_hub, volume) = log.lead();
+        let attach = |session: u64| {
+            let facts = ClientFacts {
+                takes_leases: true,
+                stores_when_asked: true,
+                ..Default::default()
+            };
+            // Its lease outlasts the test.
+            attach_as(
+                &mut volume.soft(),
+                session,
+                facts,
+                Instant::now() + 3600 * SECOND,
+            )
+        };
+        let declare = |session: u64| volume.soft().stored(session, v1::Stored::default());
+        let asked = async || {
+            let call = volume.soft().begin_call(0);
+            let ask = v1::StoreAll {
+                call,
+                below: top,
+                ..Default::default()
+            };
+            let copy = crate::gather::store_for_copy(&volume, &ask, Instant::now() + TIMEOUT);
+            let is_asked = |session: u64| {
+                let soft = volume.soft();
+                soft.grants.debts.requests.number(session, Request::Flush) == Some(call)
+            };
+            let until_asked = async {
+                while !is_asked(inside) {
+                    tokio::task::yield_now().await;
+                }
+            };
+            tokio::select! {
+                stored = copy => panic!("the holder was not awaited: {stored:?}"),
+                () = until_asked => is_asked(outside),
+            }
+        };
+        let _frames = [outside, inside].map(attach);
+        declare(inside);
+        assert!(asked().await, "an earlier release declares nothing");
+        declare(outside);
+        assert!(!asked().await);
+        let _frames = attach(outside);
+        assert!(asked().await, "a new worker may have other options");
+        volume.soft().pass_over(outside);
+        declare(outside);
+        assert!(asked().await, "its data may have lost its delegation");
     }
 }
 
