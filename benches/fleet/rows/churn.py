@@ -3,20 +3,16 @@
 import itertools
 import os
 import signal
-import statistics
 import time
-from collections import defaultdict
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import partial
-
-from comparison.errors import Failure
 
 from ..bench import Bench, Site
 from ..clients import Client
 from ..progress import phase
 from ..report import Result
 from ..tasks import looping
+from ..timeline import Timeline
 from ..worker import Worker, prepare, verify
 
 DEATH_SECONDS = 5
@@ -24,30 +20,8 @@ ELECTION_SECONDS = 20
 READS_PER_STEP = 4
 WORKERS_PER_LOCK = 4
 LATENCY_MAX = 2
-PROBES = ("lock", "rename", "snapshot")
+PROBES = ("lock", "unlock", "rename", "snapshot")
 TOP = "churn"
-
-
-class Timeline:
-    """When each kind of operation began and ended."""
-
-    def __init__(self) -> None:
-        self.spans: dict[str, list[tuple[float, float]]] = defaultdict(list)
-
-    @contextmanager
-    def timed(self, kind: str) -> Iterator[None]:
-        began = time.monotonic()
-        yield
-        self.spans[kind].append((began, time.monotonic()))
-
-    def latencies(self, kind: str, without: str = "") -> list[float]:
-        if not self.spans[kind]:
-            raise Failure(f"no {kind} has completed")
-        excused = self.spans[without]
-        return [
-            end - begin - sum(max(0, min(end, to) - max(begin, since)) for since, to in excused)
-            for begin, end in self.spans[kind]
-        ]
 
 
 class Job:
@@ -76,7 +50,8 @@ class Job:
         worker.publish()
         client.call("append", f"{worker.home}/unsynced", "This line may be lost.\n")
         # Its connections stay open and silent.
-        os.kill(client.pid, signal.SIGSTOP)
+        with self.timeline.timed("death"):
+            os.kill(client.pid, signal.SIGSTOP)
         client.is_dead = True
 
     def change_leader(self) -> None:
@@ -100,9 +75,11 @@ class Job:
             number = next(numbers)
             with self.timeline.timed("lock"):
                 client.call("lock", f"{home}/lock")
+            with self.timeline.timed("unlock"):
                 client.call("unlock")
             with self.timeline.timed("rename"):
                 client.call("rename", f"{home}/{number}", f"{home}/{number + 1}")
+            with self.timeline.timed("read"):
                 client.verify(f"{home}/{number + 1}/file", home.encode())
 
         return probe
@@ -138,6 +115,7 @@ def run(bench: Bench, result: Result) -> None:
     term = cluster.metric(cluster.leader(), "term_number")
     label = f"A step: {READS_PER_STEP} reads, a log line, a locked update and a checkpoint"
     with bench.measure(cluster, result.costs, label) as cost, looping(result.errors) as loops:
+        job.timeline.began = time.monotonic()
         for worker in workers:
             first = worker.choice.random() * step_seconds
             loops.start(partial(job.step, worker), step_seconds, first)
@@ -178,11 +156,12 @@ def kill_if_frozen(client: Client) -> None:
 
 
 def judge(timeline: Timeline, clients: int, result: Result) -> None:
-    for kind in ("election", "step", *PROBES):
-        result.figures[f"Median {kind}, s"] = statistics.median(timeline.latencies(kind))
-        result.figures[f"Longest {kind}, s"] = max(timeline.latencies(kind))
+    for kind in ("election", "step", "read", *PROBES):
+        result.figures |= timeline.distribution(kind)
     longest = {kind: max(timeline.latencies(kind, without="election")) for kind in PROBES}
-    result.figures |= {f"Longest {kind} without elections, s": it for kind, it in longest.items()}
+    for kind, seconds in longest.items():
+        result.figures[f"Longest {kind} without elections, s"] = seconds
+        result.figures |= timeline.worst(kind, without="election", faults=("election", "death"))
     shown = ", ".join(f"{kind} {seconds:.2f} s" for kind, seconds in longest.items())
     measured = f"{len(result.errors)} errors with {clients:,} clients; at most: {shown}"
     result.judge(max(longest.values()) <= LATENCY_MAX, measured)
