@@ -245,7 +245,9 @@ pub(crate) fn index_delegations<V: View>(
     overlay: &mut Overlay<V>,
     volume: VolumeId,
 ) -> Result<(), Corruption> {
-    for change in overlay.changes_in(keys::tag_range(volume, Tag::Inode)) {
+    let (from, to) = keys::tag_range(volume, Tag::Inode);
+    let mut entries = Vec::new();
+    for change in overlay.changes_in(&from, &to) {
         let holder = |value: &Option<Bytes>| -> Result<Option<u64>, Corruption> {
             let Some(value) = value else { return Ok(None) };
             let holder = InodeRecord::decode_holder(&change.key, value)?;
@@ -258,9 +260,12 @@ pub(crate) fn index_delegations<V: View>(
         let ino = keys::number(&change.key, 0).expect("the command has made the key");
         for (session, value) in [(old, None), (new, Some(Contact::default().encode()))] {
             if let Some(session) = session {
-                overlay.set(key(volume, &[Kind::Delegation as u64, session, ino]), value)?;
+                entries.push((key(volume, &[Kind::Delegation as u64, session, ino]), value));
             }
         }
+    }
+    for (key, value) in entries {
+        overlay.set(key, value)?;
     }
     Ok(())
 }
@@ -286,12 +291,17 @@ pub(crate) fn date_orphans<V: View>(
     volume: VolumeId,
     record: &OrphanRecord,
 ) -> Result<(), Corruption> {
-    for change in overlay.changes_in(keys::tag_range(volume, Tag::Orphan)) {
+    let (from, to) = keys::tag_range(volume, Tag::Orphan);
+    let mut misdated = Vec::new();
+    for change in overlay.changes_in(&from, &to) {
         if let Some(new) = &change.new
             && OrphanRecord::decode(&change.key, new)?.since != record.since
         {
-            overlay.set(change.key, Some(record.encode()))?;
+            misdated.push(change.key.clone());
         }
+    }
+    for key in misdated {
+        overlay.set(key, Some(record.encode()))?;
     }
     Ok(())
 }

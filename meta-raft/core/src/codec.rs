@@ -3,35 +3,35 @@
 //! The stored bytes are the canonical encoding that the digest sums, so there is exactly one encoding of a value; a record that
 //! changes its form does so under a logged change of the core level.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use crate::change::Corruption;
 
 /// Appends values to a record.
 #[derive(Debug, Default)]
-pub struct Writer(BytesMut);
+pub struct Writer(Vec<u8>);
 
 impl Writer {
     /// A record that opens with its version.
     pub fn record(version: u8) -> Self {
-        let mut bytes = BytesMut::with_capacity(96);
-        bytes.put_u8(version);
+        let mut bytes = Vec::with_capacity(96);
+        bytes.push(version);
         Self(bytes)
     }
 
     /// One byte.
     pub fn u8(&mut self, value: u8) -> &mut Self {
-        self.0.put_u8(value);
+        self.0.push(value);
         self
     }
 
     /// An unsigned varint, 1–10 bytes.
     pub fn varint(&mut self, mut value: u64) -> &mut Self {
         while value >= 0x80 {
-            self.0.put_u8(value as u8 | 0x80);
+            self.0.push(value as u8 | 0x80);
             value >>= 7;
         }
-        self.0.put_u8(value as u8);
+        self.0.push(value as u8);
         self
     }
 
@@ -55,7 +55,7 @@ impl Writer {
 
     /// The record.
     pub fn finish(self) -> Bytes {
-        self.0.freeze()
+        self.0.into()
     }
 }
 

@@ -85,25 +85,20 @@ impl Sums {
         }
     }
 
-    fn subtract(&mut self, key: &[u8], value: &[u8]) {
-        if summed(key) {
-            let sum = &mut self.0[usize::from(bucket(key))];
-            *sum = sum.wrapping_sub(hash(key, value));
-        }
-    }
-
     /// Takes a change into the sums; returns the sum that changed, if any did.
     pub fn absorb(&mut self, change: &Change) -> Option<u8> {
         if !summed(&change.key) {
             return None;
         }
+        let bucket = bucket(&change.key);
+        let sum = &mut self.0[usize::from(bucket)];
         if let Some(old) = &change.old {
-            self.subtract(&change.key, old);
+            *sum = sum.wrapping_sub(hash(&change.key, old));
         }
         if let Some(new) = &change.new {
-            self.add(&change.key, new);
+            *sum = sum.wrapping_add(hash(&change.key, new));
         }
-        Some(bucket(&change.key))
+        Some(bucket)
     }
 
     /// The sum of the 256 sums: what beats carry.

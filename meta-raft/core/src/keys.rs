@@ -30,7 +30,7 @@
 //! | 0x1f | 0, 2, kind, id | total reserved under a quota, or in the volume (0, 0) |
 //! | 0x1f | mount | mount: its reserved inode numbers, and its last batch |
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use heliofs_proto::ids::{Ino, MountId, SegmentId, SessionId, VolumeId};
 use heliofs_proto::v1::QuotaKind;
 
@@ -91,8 +91,8 @@ impl Tag {
     }
 }
 
-fn key(volume: VolumeId, tag: Tag, rest: usize) -> BytesMut {
-    let mut key = BytesMut::with_capacity(5 + rest);
+fn key(volume: VolumeId, tag: Tag, rest: usize) -> Vec<u8> {
+    let mut key = Vec::with_capacity(5 + rest);
     key.put_u32(volume.0);
     key.put_u8(tag as u8);
     key
@@ -103,14 +103,14 @@ fn numbers<const N: usize>(volume: VolumeId, tag: Tag, numbers: [u64; N]) -> Byt
     for number in numbers {
         key.put_u64(number);
     }
-    key.freeze()
+    key.into()
 }
 
 fn named(volume: VolumeId, tag: Tag, ino: Ino, name: &[u8]) -> Bytes {
     let mut key = key(volume, tag, 8 + name.len());
     key.put_u64(ino.0);
     key.put_slice(name);
-    key.freeze()
+    key.into()
 }
 
 /// Key of the head.
@@ -202,7 +202,7 @@ pub fn reservations(volume: VolumeId) -> Bytes {
 pub fn retention(volume: VolumeId) -> Bytes {
     let mut key = key(volume, Tag::Session, 1);
     key.put_u8(0);
-    key.freeze()
+    key.into()
 }
 
 /// Whether this is the key of a retention record.
@@ -292,10 +292,10 @@ pub fn volume_range(volume: VolumeId) -> (Bytes, Bytes) {
 
 /// The first key after `key`.
 pub fn after(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
+    let mut next = Vec::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);
-    next.freeze()
+    next.into()
 }
 
 /// The `index`-th number after the tag; `None` if the key is too short.

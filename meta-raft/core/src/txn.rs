@@ -13,6 +13,7 @@ use heliofs_proto::v1;
 use crate::change::{Change, Corruption, Touched};
 use crate::limits::{CORE_LEVEL_MOUNTS, CORE_LEVEL_VERSIONS};
 use crate::ops::charge::Charges;
+use crate::ops::dir::COOKIE_FIRST;
 use crate::records::{
     CountersRecord, HeadRecord, Holder, InodeRecord, NameRecord, OrphanRecord, Record,
     SettingsRecord, Version,
@@ -24,7 +25,10 @@ use crate::{claims, keys};
 const RUN_GAP_MAX: u64 = 4;
 
 /// A scan costs several lookups, so shorter runs are not read ahead.
-const RUN_INODES_MIN: usize = 8;
+const RUN_LENGTH_MIN: usize = 8;
+
+/// A scan passes over about this many records in the time of one lookup.
+const SCANNED_PER_LOOKUP: usize = 10;
 
 /// Why an op did not succeed.
 #[derive(Debug)]
@@ -201,7 +205,7 @@ impl<V: View> Txn<V> {
     ) -> Result<(), Corruption> {
         inos.sort_unstable();
         let runs = inos.chunk_by(|before, next| next - before <= RUN_GAP_MAX);
-        for run in runs.filter(|run| run.len() >= RUN_INODES_MIN) {
+        for run in runs.filter(|run| run.len() >= RUN_LENGTH_MIN) {
             let records_max = run.len() * RUN_GAP_MAX as usize;
             for tag in tags {
                 let (from, _) = keys::number_range(self.volume, *tag, run[0]);
@@ -210,6 +214,23 @@ impl<V: View> Txn<V> {
             }
         }
         Ok(())
+    }
+
+    /// Announces lookups of `count` names in a directory. One scan of all its names replaces them
+    /// where that is cheaper. No result changes.
+    pub(crate) fn read_names_ahead(
+        &mut self,
+        ino: Ino,
+        dir: &InodeRecord,
+        count: usize,
+    ) -> Result<(), Corruption> {
+        let records_max = count * SCANNED_PER_LOOKUP;
+        // The scan also passes over the tombstones of removed names, so every name ever added counts.
+        if count < RUN_LENGTH_MIN || dir.next_cookie > COOKIE_FIRST + records_max as u64 {
+            return Ok(());
+        }
+        let (from, to) = keys::number_range(self.volume, keys::Tag::Name, ino.0);
+        self.overlay.base_mut().read_ahead(from, to, records_max)
     }
 
     /// Records that this command has set so far.

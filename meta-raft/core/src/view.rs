@@ -1,6 +1,7 @@
 //! The reads that ops need, and changes on top of them.
 
 mod remembered;
+mod sort_key;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,6 +9,7 @@ use std::collections::btree_map::Entry;
 use bytes::Bytes;
 
 pub(crate) use self::remembered::Remembered;
+use self::sort_key::SortKey;
 use crate::change::{Change, Corruption};
 use crate::keys;
 
@@ -102,13 +104,10 @@ impl View for BTreeMap<Bytes, Bytes> {
 #[derive(Debug)]
 pub struct Overlay<V> {
     base: V,
-    changes: BTreeMap<Bytes, Slot>,
-}
-
-#[derive(Clone, Debug)]
-struct Slot {
-    old: Option<Bytes>,
-    new: Option<Bytes>,
+    /// One for each key, in the order in which the keys were first set.
+    changes: Vec<Change>,
+    /// Where each key is in `changes`. Small entries keep insertions into the tree cheap.
+    index: BTreeMap<SortKey, usize>,
 }
 
 impl<V: View> Overlay<V> {
@@ -116,7 +115,8 @@ impl<V: View> Overlay<V> {
     pub fn new(base: V) -> Self {
         Self {
             base,
-            changes: BTreeMap::new(),
+            changes: Vec::new(),
+            index: BTreeMap::new(),
         }
     }
 
@@ -126,11 +126,12 @@ impl<V: View> Overlay<V> {
 
     /// Adds or replaces (`Some`) or removes (`None`) a record.
     pub fn set(&mut self, key: Bytes, new: Option<Bytes>) -> Result<(), Corruption> {
-        match self.changes.entry(key) {
-            Entry::Occupied(slot) => slot.into_mut().new = new,
-            Entry::Vacant(slot) => {
-                let old = self.base.get(slot.key())?;
-                slot.insert(Slot { old, new });
+        match self.index.entry(SortKey::of(&key)) {
+            Entry::Occupied(at) => self.changes[*at.get()].new = new,
+            Entry::Vacant(at) => {
+                let old = self.base.get(&key)?;
+                at.insert(self.changes.len());
+                self.changes.push(Change { key, old, new });
             }
         }
         Ok(())
@@ -139,32 +140,35 @@ impl<V: View> Overlay<V> {
     /// Adds a record that the caller knows not to exist below this overlay (its key holds a fresh id): saves the read.
     pub fn insert_fresh(&mut self, key: Bytes, new: Bytes) {
         debug_assert!(matches!(self.base.get(&key), Ok(None)));
-        self.changes.insert(
-            key,
-            Slot {
-                old: None,
-                new: Some(new),
-            },
-        );
+        let (old, new) = (None, Some(new));
+        self.record(Change { key, old, new }).old = None;
+    }
+
+    /// Adds a change. If its key was set before, the earlier `old` stays.
+    fn record(&mut self, change: Change) -> &mut Change {
+        let entry = self.index.entry(SortKey::of(&change.key));
+        let at = *entry.or_insert(self.changes.len());
+        match self.changes.get_mut(at) {
+            Some(earlier) => earlier.new = change.new,
+            None => self.changes.push(change),
+        }
+        &mut self.changes[at]
     }
 
     /// Removes a record that has this `value` in the overlay: saves the read.
     pub(crate) fn remove_scanned(&mut self, key: Bytes, value: Bytes) {
         let (old, new) = (Some(value), None);
-        self.changes.entry(key).or_insert(Slot { old, new }).new = None;
+        self.record(Change { key, old, new });
     }
 
     /// The records in a half-open range that were set so far.
-    pub(crate) fn changes_in(&self, (from, to): (Bytes, Bytes)) -> Vec<Change> {
-        let change = |(key, slot): (&Bytes, &Slot)| Change {
-            key: key.clone(),
-            old: slot.old.clone(),
-            new: slot.new.clone(),
-        };
-        self.changes
-            .range::<Bytes, _>(from..to)
-            .map(change)
-            .collect()
+    pub(crate) fn changes_in<'a>(
+        &'a self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl DoubleEndedIterator<Item = &'a Change> + use<'a, V> {
+        let range = self.index.range(SortKey::of(from)..SortKey::of(to));
+        range.map(|(_, at)| &self.changes[*at])
     }
 
     /// Records that were set so far.
@@ -175,31 +179,24 @@ impl<V: View> Overlay<V> {
     /// Takes over the changes of one command, which was applied to a view over this overlay.
     pub fn absorb(&mut self, changes: &[Change]) {
         for change in changes {
-            let new = change.new.clone();
-            match self.changes.entry(change.key.clone()) {
-                Entry::Occupied(slot) => slot.into_mut().new = new,
-                Entry::Vacant(slot) => {
-                    let old = change.old.clone();
-                    slot.insert(Slot { old, new });
-                }
-            }
+            self.record(change.clone());
         }
     }
 
     /// The net changes in key order; records that ended as they began are left out.
     pub fn into_changes(self) -> Vec<Change> {
-        self.changes
-            .into_iter()
-            .filter(|(_, slot)| slot.old != slot.new)
-            .map(|(key, Slot { old, new })| Change { key, old, new })
-            .collect()
+        let mut unsorted = Vec::from_iter(self.changes.into_iter().map(Some));
+        let mut changes = Vec::with_capacity(unsorted.len());
+        let sorted = self.index.values().filter_map(|at| unsorted[*at].take());
+        changes.extend(sorted.filter(|change| change.old != change.new));
+        changes
     }
 }
 
 impl<V: View> View for Overlay<V> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
-        match self.changes.get(key) {
-            Some(slot) => Ok(slot.new.clone()),
+        match self.index.get(&SortKey::of(key)) {
+            Some(at) => Ok(self.changes[*at].new.clone()),
             None => self.base.get(key),
         }
     }
@@ -210,7 +207,6 @@ impl<V: View> View for Overlay<V> {
         to: &[u8],
         records_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
-        use std::ops::Bound::{Excluded, Included};
         let mut found = Vec::new();
         let mut cursor = Bytes::copy_from_slice(from);
         // Removed records make a page of the base yield less than was asked for, so go on until the page is full.
@@ -222,17 +218,17 @@ impl<V: View> View for Overlay<V> {
                 Some((key, _)) if !last_page => keys::after(key),
                 _ => Bytes::copy_from_slice(to),
             };
-            let mut own = self
-                .changes
-                .range::<[u8], _>((Included(&cursor[..]), Excluded(&until[..])))
-                .peekable();
+            let mut own = self.changes_in(&cursor, &until).peekable();
+            if found.is_empty() && own.peek().is_none() {
+                return Ok(page);
+            }
             let mut base = page.into_iter().peekable();
             while found.len() < records_max {
                 let own_first = match (own.peek(), base.peek()) {
-                    (Some((own_key, _)), Some((base_key, _))) => {
-                        if *own_key == base_key {
+                    (Some(own), Some((base_key, _))) => {
+                        if own.key == *base_key {
                             base.next();
-                        } else if *own_key > base_key {
+                        } else if own.key > *base_key {
                             found.extend(base.next());
                             continue;
                         }
@@ -241,7 +237,12 @@ impl<V: View> View for Overlay<V> {
                     (own, _) => own.is_some(),
                 };
                 if own_first {
-                    if let Some((key, Slot { new: Some(new), .. })) = own.next() {
+                    if let Some(Change {
+                        key,
+                        new: Some(new),
+                        ..
+                    }) = own.next()
+                    {
                         found.push((key.clone(), new.clone()));
                     }
                 } else if let Some(record) = base.next() {
@@ -264,7 +265,6 @@ impl<V: View> View for Overlay<V> {
         to: &[u8],
         records_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
-        use std::ops::Bound::{Excluded, Included};
         let mut found = Vec::new();
         let mut cursor = Bytes::copy_from_slice(to);
         while found.len() < records_max && *from < cursor[..] {
@@ -276,26 +276,27 @@ impl<V: View> View for Overlay<V> {
                 _ => Bytes::copy_from_slice(from),
             };
             // Merged from the back, one by one: between two records of the base may lie everything that a group wrote.
-            let mut own = self
-                .changes
-                .range::<[u8], _>((Included(&until[..]), Excluded(&cursor[..])))
-                .rev()
-                .peekable();
+            let mut own = self.changes_in(&until, &cursor).rev().peekable();
             let mut base = page.into_iter().peekable();
             while found.len() < records_max {
                 let own_first = match (own.peek(), base.peek()) {
-                    (Some((own_key, _)), Some((base_key, _))) => {
-                        if *own_key == base_key {
+                    (Some(own), Some((base_key, _))) => {
+                        if own.key == *base_key {
                             // What both have is taken from the changes.
                             base.next();
                         }
                         // The next of the base, or what follows it, is smaller in any case.
-                        base.peek().is_none_or(|(base_key, _)| *own_key > base_key)
+                        base.peek().is_none_or(|(base_key, _)| own.key > *base_key)
                     }
                     (own, _) => own.is_some(),
                 };
                 if own_first {
-                    if let Some((key, Slot { new: Some(new), .. })) = own.next() {
+                    if let Some(Change {
+                        key,
+                        new: Some(new),
+                        ..
+                    }) = own.next()
+                    {
                         found.push((key.clone(), new.clone()));
                     }
                 } else if let Some(record) = base.next() {

@@ -111,6 +111,7 @@ fn empty<V: View>(
     let entries = entries.collect::<Result<Vec<_>, Corruption>>()?;
     let children = entries.iter().map(|entry| entry.ino.0).collect();
     txn.read_ahead(&[Tag::Inode, Tag::Orphan], children)?;
+    txn.read_names_ahead(ino, &dir, removed)?;
     for ((key, value), by_cookie) in page.into_iter().zip(entries) {
         // Links to a directory are not counted here: the directory has none itself.
         dir.size = dir.size.saturating_sub(by_cookie.name.len() as u64);

@@ -2,11 +2,10 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 
-use super::View;
+use super::{SortKey, View};
 use crate::change::Corruption;
 use crate::keys;
 
@@ -16,21 +15,17 @@ type Records = Vec<(Bytes, Bytes)>;
 /// change it, and to tell what it was.
 pub(crate) struct Remembered<V> {
     base: V,
-    read: RefCell<BTreeMap<Vec<u8>, Option<Bytes>>>,
+    read: RefCell<BTreeMap<SortKey, Option<Bytes>>>,
     /// By their start. Where they overlap, a read may go to the base although one covers it.
-    windows: BTreeMap<Bytes, Window>,
+    windows: BTreeMap<SortKey, Window>,
 }
 
 /// All records of a half-open range of keys.
 struct Window {
-    end: Bytes,
+    end: SortKey,
+    /// The keys of `records`, in the same order.
+    keys: Vec<SortKey>,
     records: Records,
-}
-
-impl Window {
-    fn starting_at(&self, from: &[u8]) -> &[(Bytes, Bytes)] {
-        &self.records[self.records.partition_point(|(key, _)| key[..] < *from)..]
-    }
 }
 
 impl<V: View> Remembered<V> {
@@ -55,42 +50,43 @@ impl<V: View> Remembered<V> {
             Some((last, _)) => keys::after(last),
             None => return Ok(()),
         };
-        self.windows.insert(from, Window { end, records });
+        let end = SortKey::of(&end);
+        let keys = records.iter().map(|(key, _)| SortKey::of(key)).collect();
+        self.windows
+            .insert(SortKey::of(&from), Window { end, keys, records });
         Ok(())
     }
 
-    fn window(&self, key: &[u8]) -> Option<&Window> {
-        let mut before = self.windows.range::<[u8], _>((Unbounded, Included(key)));
-        let (_, window) = before.next_back()?;
-        (*key < window.end[..]).then_some(window)
+    fn window(&self, key: &SortKey) -> Option<&Window> {
+        let (_, window) = self.windows.range(..=key).next_back()?;
+        (*key < window.end).then_some(window)
     }
 }
 
 impl<V: View> View for Remembered<V> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
-        if let Some(window) = self.window(key) {
-            let next = window.starting_at(key).first();
-            return Ok(next
-                .filter(|(it, _)| it[..] == *key)
-                .map(|(_, value)| value.clone()));
+        let sort_key = SortKey::of(key);
+        if let Some(window) = self.window(&sort_key) {
+            let found = window.keys.binary_search(&sort_key).ok();
+            return Ok(found.map(|at| window.records[at].1.clone()));
         }
-        if let Some(value) = self.read.borrow().get(key) {
+        if let Some(value) = self.read.borrow().get(&sort_key) {
             return Ok(value.clone());
         }
         let value = self.base.get(key)?;
-        self.read.borrow_mut().insert(key.to_vec(), value.clone());
+        self.read.borrow_mut().insert(sort_key, value.clone());
         Ok(value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], records_max: usize) -> Result<Records, Corruption> {
-        let Some(window) = self.window(from).filter(|it| *to <= it.end[..]) else {
+        let (start, end) = (SortKey::of(from), SortKey::of(to));
+        let Some(window) = self.window(&start).filter(|it| end <= it.end) else {
             return self.base.scan(from, to, records_max);
         };
-        let records = window.starting_at(from).iter().take(records_max);
-        Ok(records
-            .take_while(|(key, _)| key[..] < *to)
-            .cloned()
-            .collect())
+        let first = window.keys.partition_point(|key| *key < start);
+        let keys = window.keys[first..].iter().take(records_max);
+        let count = keys.take_while(|key| **key < end).count();
+        Ok(window.records[first..first + count].to_vec())
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], records_max: usize) -> Result<Records, Corruption> {

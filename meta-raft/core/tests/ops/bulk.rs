@@ -138,7 +138,7 @@ fn reads(volume: &Volume, op: Op) -> usize {
 }
 
 #[test]
-fn freeing_neighbouring_files_looks_up_only_their_names() {
+fn freeing_neighbouring_files_takes_no_lookup_for_each() {
     const FILES: usize = 100;
     const READS_PER_COMMAND: usize = 20;
     let mut volume = volume();
@@ -155,12 +155,35 @@ fn freeing_neighbouring_files_looks_up_only_their_names() {
     });
     let intent = volume.run(remove).unwrap().value;
     let step = Op::RemoveTreeStep(v1::RemoveTreeStep { intent });
-    assert!(reads(&volume, step.clone()) <= FILES + READS_PER_COMMAND);
+    assert!(reads(&volume, step.clone()) <= READS_PER_COMMAND);
     let inos = volume.run(step).unwrap().orphans;
     let all = Op::ReapMany(v1::ReapMany { inos: inos.clone() });
     assert!(reads(&volume, all) <= READS_PER_COMMAND);
     assert_eq!(reap(&mut volume, inos), 1);
     assert_eq!(usage(&volume), (11, 20));
+}
+
+#[test]
+fn a_removal_scans_the_names_of_a_directory_only_if_it_never_had_many() {
+    let lookups = |removed_earlier: usize| {
+        let mut volume = volume();
+        let tree = ino(&volume.run(mkdir(ROOT, "tree")).unwrap());
+        for number in 0..removed_earlier + 20 {
+            file(&mut volume, tree, number.to_string(), 0);
+            if number < removed_earlier {
+                volume.run(unlink(tree, number.to_string(), false)).unwrap();
+            }
+        }
+        let remove = Op::RemoveTree(v1::RemoveTree {
+            parent: ROOT,
+            name: "tree".into(),
+        });
+        let intent = volume.run(remove).unwrap().value;
+        reads(&volume, Op::RemoveTreeStep(v1::RemoveTreeStep { intent }))
+    };
+    assert_eq!(lookups(180), lookups(0));
+    // 20 lookups take the place of one scan.
+    assert_eq!(lookups(181), lookups(0) + 19);
 }
 
 #[test]
