@@ -219,8 +219,8 @@ struct Group<'g, 'e> {
     memory: &'g mut Memory,
     overlay: Overlay<LiveView>,
     batch: WriteBatch,
-    /// Sums to write: (volume, bucket).
-    sums: BTreeSet<(VolumeId, u8)>,
+    /// Which of each volume's sums are to be written.
+    sums: BTreeMap<VolumeId, [bool; 256]>,
     destroyed: BTreeSet<VolumeId>,
     /// Loaded: the records are those in the other half from now on.
     swapped: BTreeSet<VolumeId>,
@@ -252,7 +252,7 @@ impl State {
             seal: self.seal(),
             memory: &mut memory,
             batch: WriteBatch::default(),
-            sums: BTreeSet::new(),
+            sums: BTreeMap::new(),
             destroyed: BTreeSet::new(),
             swapped: BTreeSet::new(),
             queues_changed: BTreeSet::new(),
@@ -427,11 +427,11 @@ impl<'e> Group<'_, 'e> {
             self.batch
                 .put_cf(self.generation.local(), key, place.encode());
         }
-        let sums = &mut self.sums;
+        let sums = self.sums.entry(volume).or_insert([false; 256]);
         known
             .digest
             .absorb(applied.position, applied.time, &applied.changes, |bucket| {
-                sums.insert((volume, bucket));
+                sums[usize::from(bucket)] = true;
             });
         self.overlay.absorb(&applied.changes);
         // A mirror is sent a commit only when its segments are in the bucket.
@@ -690,7 +690,7 @@ impl<'e> Group<'_, 'e> {
     fn forget(&mut self, volume: VolumeId) {
         self.destroyed.insert(volume);
         self.memory.dirty.remove(&volume);
-        self.sums.retain(|(of, _)| *of != volume);
+        self.sums.remove(&volume);
         self.queues_changed.remove(&volume);
         self.freed.retain(|(of, _), _| *of != volume);
         self.missing.retain(|(of, _), _| *of != volume);
@@ -752,8 +752,11 @@ impl<'e> Group<'_, 'e> {
         for volume in &self.swapped {
             segment_index::discard(&mut self.batch, local, *volume);
         }
-        for (volume, bucket) in self.sums {
-            if let Some(known) = self.memory.volumes.get(&volume) {
+        for (volume, changed) in self.sums {
+            let Some(known) = self.memory.volumes.get(&volume) else {
+                continue;
+            };
+            for bucket in (0..=u8::MAX).filter(|it| changed[usize::from(*it)]) {
                 let sum = known.digest.sums.get(bucket);
                 self.batch
                     .put_cf(local, local::sum(volume, bucket), sum.to_le_bytes());

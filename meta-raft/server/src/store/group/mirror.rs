@@ -506,8 +506,7 @@ impl<'e> Group<'_, 'e> {
         self.swapped.insert(volume);
         self.queues_changed.insert(volume);
         self.copies_changed.insert(volume);
-        self.sums
-            .extend((0..=u8::MAX).map(|bucket| (volume, bucket)));
+        self.sums.insert(volume, [true; 256]);
         self.put_volume(volume);
         self.left_source(volume, &before.record.mirror.unwrap_or_default())?;
         Ok(LocalReply::Replayed(head.position))
