@@ -69,8 +69,6 @@ pub struct VolumeSessions {
     pub(crate) reap_wanted: AtomicBool,
     /// There may be erasures or tree removals to go on with.
     pub(crate) work_wanted: AtomicBool,
-    /// A client has read records since the last turn of any volume's background work.
-    pub(crate) was_read: AtomicBool,
     pub(crate) bookmarks: Bookmarks,
     /// Seq at the last beat.
     pub beaten: AtomicU64,
@@ -345,7 +343,6 @@ impl Hub {
             lease: self.shared.timings.lease,
             reap_wanted: AtomicBool::new(false),
             work_wanted: AtomicBool::new(false),
-            was_read: AtomicBool::new(false),
             bookmarks: Bookmarks::default(),
             beaten: AtomicU64::new(0),
             admitted: AtomicU64::new(1),

@@ -37,8 +37,8 @@ const GATHER: Duration = Duration::from_millis(20);
 /// beside the turns of other volumes.
 const TURN_MAX: Duration = Duration::from_millis(250);
 
-/// While clients only read, the rest after a turn is this much shorter.
-const READS_REST_DIVISOR: u32 = 4;
+/// While nobody else uses the log, the rest after a turn is this much shorter. Reads still need it.
+const IDLE_REST_DIVISOR: u32 = 4;
 
 /// Runs until dropped.
 pub(crate) async fn run(leader: Arc<Leader>) {
@@ -99,18 +99,9 @@ async fn serve(
         let proposed = turn.proposed.load(Ordering::Relaxed);
         if proposed > 0 {
             let applied: u64 = volumes.iter().map(|it| it.soft().seen().seq).sum();
-            let mut others = Others::Idle;
-            for volume in &volumes {
-                if volume.was_read.swap(false, Ordering::Relaxed) {
-                    others = Others::Read;
-                }
-            }
-            if std::mem::replace(&mut *expected, applied) + proposed != applied {
-                others = Others::Wrote;
-            }
-            if let Some(rest) = others.rest_after(began.elapsed()) {
-                tokio::time::sleep(rest).await;
-            }
+            let is_alone = std::mem::replace(&mut *expected, applied) + proposed == applied;
+            let divisor = if is_alone { IDLE_REST_DIVISOR } else { 1 };
+            tokio::time::sleep((began.elapsed() / divisor).min(REST_MAX)).await;
         }
         drop(expected);
         let step = match in_time {
@@ -123,25 +114,6 @@ async fn serve(
         }
     }
     (volume, cursors)
-}
-
-/// What everyone but this driver has done since the previous turn ended.
-#[derive(Clone, Copy)]
-enum Others {
-    Idle,
-    Read,
-    Wrote,
-}
-
-impl Others {
-    /// A request that arrives while there are no rests waits for one turn, as it may at any time.
-    fn rest_after(self, turn: Duration) -> Option<Duration> {
-        match self {
-            Self::Idle => None,
-            Self::Read => Some((turn / READS_REST_DIVISOR).min(REST_MAX)),
-            Self::Wrote => Some(turn.min(REST_MAX)),
-        }
-    }
 }
 
 /// One bounded step of each kind of work that a volume has.

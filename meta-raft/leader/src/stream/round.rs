@@ -1,7 +1,6 @@
 //! Reads of one frame: they share a linearizable round and a view, and wait for the holds of others.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -231,9 +230,6 @@ impl SessionStream {
         is_shared: bool,
     ) -> Result<Answered, Corruption> {
         let (volume, enclosure) = (self.volume.id, self.rights.directory);
-        if !reads.is_empty() {
-            self.volume.was_read.store(true, Ordering::Relaxed);
-        }
         let found = reads::position(view, volume)?;
         let at = found.unwrap_or_default();
         let mut look = Look {
