@@ -13,6 +13,7 @@ use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{Attr, FileKind};
 use heliofs_sdk::{Error, Result};
+use meta_client::ClusterError;
 use tokio::time::{Instant, timeout_at};
 
 use super::moves::{Event, Moves, Place};
@@ -125,8 +126,18 @@ impl<'a, 'b> Trace<'a, 'b> {
     }
 
     async fn read_log(&mut self) -> Result<()> {
+        let mut outcome = self.try_read_log().await;
+        if matches!(outcome, Err(ClusterError::NoNode { .. })) {
+            // The changelog gives up on restarting nodes much sooner than the session does.
+            get_attr(self.reader, self.start.source).await?;
+            outcome = self.try_read_log().await;
+        }
+        outcome.map_err(no_changelog)
+    }
+
+    async fn try_read_log(&mut self) -> Result<(), ClusterError> {
         let mut log = self.reader.changelog(self.log);
-        while let Some((position, op)) = log.try_next().await.map_err(no_changelog)? {
+        while let Some((position, op)) = log.try_next().await? {
             self.log = position;
             let Some(op) = op else { continue };
             for event in events::of_command(&op, |ino| self.audit.is_copied_file(ino)) {

@@ -45,6 +45,8 @@ pub(super) struct Model {
     pub(super) latency: Duration,
     /// Commands of this age have been trimmed from the log.
     pub(super) retention: Duration,
+    /// Until then, requests wait and the changelog is unreachable.
+    pub(super) down_until: Instant,
 }
 
 impl Model {
@@ -60,6 +62,7 @@ impl Model {
             commands_left: 0,
             latency: Duration::ZERO,
             retention: Duration::MAX,
+            down_until: Instant::now(),
         };
         model.create(0, b"root", FileKind::Directory);
         model.create(ROOT, b"source", FileKind::Directory);
@@ -298,7 +301,8 @@ impl Reader for Mutex<Model> {
     fn ask(&self, ask: request::Body) -> BoxFuture<'_, Result<Answer>> {
         Box::pin(async move {
             let latency = self.lock().latency;
-            tokio::time::sleep(latency).await;
+            let accepted = self.lock().down_until.max(Instant::now());
+            tokio::time::sleep_until(accepted + latency).await;
             let mut model = self.lock();
             while model.commands_left > 0 && model.random.random_bool(0.7) {
                 model.commands_left -= 1;
@@ -310,6 +314,12 @@ impl Reader for Mutex<Model> {
 
     fn changelog(&self, after: Position) -> Changelog {
         let model = self.lock();
+        if Instant::now() < model.down_until {
+            return Box::pin(stream::iter([Err(ClusterError::NoNode {
+                peers: "node".to_owned(),
+                detail: "connection refused".to_owned(),
+            })]));
+        }
         let mut items = Vec::new();
         for (index, (at, op)) in model.log.iter().enumerate().skip(after.seq as usize) {
             items.push(if at.elapsed() < model.retention {

@@ -154,3 +154,12 @@ async fn a_listing_may_take_longer_than_the_nodes_keep_their_log() {
     model.lock().create(ROOT, b"new", FileKind::File);
     Trace::new(&mut audit, &model, start).run().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_audit_survives_an_outage_that_its_session_survives() {
+    let model = Mutex::new(Model::generate(0));
+    let (mut audit, start) = begin(&model, &Kind::Clone, SOURCE);
+    model.lock().create(ROOT, b"new", FileKind::File);
+    model.lock().down_until += 20 * READ_LOG_EVERY;
+    Trace::new(&mut audit, &model, start).run().await.unwrap();
+}
