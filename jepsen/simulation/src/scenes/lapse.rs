@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::FileKind;
+use heliofs_vfs::fs::namespace::NewNode;
 use heliofs_vfs::{Errno, FsResult};
 
 use super::{content, elect, save};
@@ -44,6 +47,32 @@ async fn change(mount: &Mount, place: u64) -> FsResult<Option<Vec<u8>>> {
         _ => drop(save(mount, place, "file", b"longer").await?),
     }
     Ok(Some(b"longer".to_vec()))
+}
+
+/// The reply to a mkdir arrives after the lease has ended, so its delegation may be revoked already.
+async fn late_grant(mount: &Mount) -> FsResult<()> {
+    let node = NewNode {
+        kind: FileKind::Directory,
+        mode: 0o755,
+        umask: 0,
+        rdev: 0,
+        target: Default::default(),
+    };
+    renewal(mount).await;
+    mount.link.set(true, false);
+    let heal = async {
+        pause(LAPSED_MS..LAPSED_MS + 1).await;
+        mount.link.set(true, true);
+    };
+    // The root is never delegated, so this is not deferred.
+    let made = mount
+        .fs
+        .make_node(Ino::ROOT.0, b"late", node, Default::default());
+    let ino = tokio::join!(made, heal).0?.attr.ino;
+    if mount.fs.session().holds_directory(Ino(ino)) {
+        broken("leases", "a delegation from before a lapse was accepted");
+    }
+    Ok(())
 }
 
 pub(super) async fn late_renewal(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<()> {
@@ -92,5 +121,5 @@ pub(super) async fn late_renewal(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -
     if keeps_stream && elapsed() - asked >= Duration::from_millis(1) {
         broken("leases", "a late renewal has emptied the cache");
     }
-    Ok(())
+    late_grant(a).await
 }
