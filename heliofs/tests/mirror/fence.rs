@@ -12,6 +12,7 @@ use heliofs_proto::v1;
 use meta_client::{ClusterOptions, MetaUrl};
 use mirror_sync::fence::{self, How, marker::Me};
 use support::cluster::HELIOFS;
+use support::health::Monitor;
 use support::mirror::{catch_up, mirror_of, mirror_status, wait_for_status};
 use support::{Clocked, Cluster, Load, Process, Relay, S3, wait_for};
 
@@ -277,7 +278,8 @@ fn a_planned_promotion_hands_the_marker_over_at_once() {
     let s3 = S3::start();
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     let fence = format!("{}/fence", s3.url);
-    format_fenced(&source, "fenced", &s3, &fence, "10s");
+    // The test would time out if either promotion waited for this lease to expire.
+    format_fenced(&source, "fenced", &s3, &fence, "10m");
     // The marker of another volume of this name is not taken.
     let other = Cluster::with_dirs(1, |_, _| None, &[]);
     let bucket = other.directory.join("bucket");
@@ -302,8 +304,6 @@ fn a_planned_promotion_hands_the_marker_over_at_once() {
     let promoted = mirror.run(&["mirror", "promote", &far, "--json"]);
     let promoted = promoted.success().json();
     assert_eq!(promoted["fenced"], true, "{promoted}");
-    let waited = promoted["lease_waited_ms"].as_u64().unwrap();
-    assert!(waited < 10_000, "it waited out the lease: {promoted}");
     wait_for("a refusal", Duration::from_secs(30), || {
         refused(&here.path).then_some(())
     });
@@ -612,8 +612,9 @@ fn a_lease_is_not_returned_without_its_data_while_the_volume_is_read_only() {
     let fence = format!("http://{}/fence", to_fence.address());
     format_fenced(&source, "fenced", &s3, &fence, "2s");
     let never = ["--flush-age", "60s"];
+    let monitor = Monitor::on_free_port();
     let (one, two) = (
-        support::Mount::of(&source, "fenced", &never),
+        support::Mount::of(&source, "fenced", &[&never[..], &monitor.flags()].concat()),
         support::Mount::of(&source, "fenced", &never),
     );
     let content = vec![6; 200_000];
@@ -622,9 +623,12 @@ fn a_lease_is_not_returned_without_its_data_while_the_volume_is_read_only() {
     read_only_because(&source);
     assert!(refused(&two.path));
     let path = two.join("kept");
+    let series = "heliofs_fuse_flush_failures_total";
+    let before = monitor.value(series).unwrap();
     let reader = std::thread::spawn(move || (fs::read(path), Instant::now()));
-    // Longer than a flush that is refused takes, and shorter than anybody gives up.
-    std::thread::sleep(Duration::from_secs(5));
+    monitor.wait_until(series, |failures| {
+        failures >= before + 3.0 || reader.is_finished()
+    });
     assert!(!reader.is_finished(), "it saw the file without its data");
     let healed = Instant::now();
     to_fence.heal();

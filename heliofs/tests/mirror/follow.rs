@@ -298,12 +298,18 @@ fn a_cut_link_shows_in_the_lag_and_costs_nothing_but_time() {
     wait_for_status(&mirror, "cut", "the first load", |status| {
         status["doing"] == "following"
     });
-    // An idle source is known to be idle. Otherwise the lag would be above the bound after this pause, and would only grow.
-    std::thread::sleep(Duration::from_secs(4));
-    wait_for("a small lag while idle", Duration::from_secs(10), || {
-        let status = mirror_status(&mirror, "cut").unwrap();
-        (status["lag_ms"].as_u64().unwrap() < 2500).then_some(())
-    });
+    // The lag of a mirror that hears nothing new grows as fast as time passes.
+    let wait_for_heartbeat = |mirror: &Cluster| {
+        let idle_since = Instant::now();
+        wait_for("a heartbeat of the source", Duration::from_secs(60), || {
+            let idle_for = u64::try_from(idle_since.elapsed().as_millis()).unwrap();
+            let status = mirror_status(mirror, "cut")?;
+            // The margin rules out the mount's last commands as the cause.
+            let is_confirmed = status["lag_ms"].as_u64().unwrap() + 1500 < idle_for;
+            (status["doing"] == "following" && is_confirmed).then_some(status)
+        })
+    };
+    wait_for_heartbeat(&mirror);
     let load = Load::start(&mount.path, short_or_long(1, 2));
     load.wait_for_more(20, Duration::from_secs(30));
     relay.cut();
@@ -338,9 +344,7 @@ fn a_cut_link_shows_in_the_lag_and_costs_nothing_but_time() {
     load.wait_for_more(20, Duration::from_secs(30));
     load.stop().assert_no_errors();
     assert_mirror_equal(&source, &mirror, "cut");
-    let after = wait_for_status(&mirror, "cut", "a small lag", |status| {
-        status["doing"] == "following" && status["lag_ms"].as_u64() < Some(2500)
-    });
+    let after = wait_for_heartbeat(&mirror);
     assert_eq!(after["loads"], 1, "{after}");
     assert!(after["diverged_at"].is_null(), "{after}");
     mount.unmount();
