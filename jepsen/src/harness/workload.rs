@@ -8,6 +8,7 @@ mod locks;
 mod twins;
 mod values;
 mod versions;
+mod watched;
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -250,6 +251,13 @@ pub(crate) const ALL: &[Workload] = &[
         what: "sets times: whoever opens the file finds no older one",
         needs: Needs::Nothing,
         begin: |stage| stage.record(versions::attributes, no_old_version),
+    },
+    Workload {
+        name: "watched",
+        class: "W4",
+        what: "overwrites a file that another mount keeps open: its descriptor shows the change",
+        needs: Needs::Nothing,
+        begin: |stage| stage.record(watched::hire, no_old_version),
     },
     Workload {
         name: "rewrite",

@@ -21,7 +21,7 @@ fn programs_keep_what_they_were_promised_while_things_break() {
     ends_with(0, &mut jepsen(&directory, &paced(words, 700, 100)));
     let result: Value = serde_json::from_str(&text(&directory, "run-7/result.json")).unwrap();
     assert!(result["faults"].as_u64() >= Some(8), "{result}");
-    assert_eq!(result["verdicts"].as_array().unwrap().len(), 14, "{result}");
+    assert_eq!(result["verdicts"].as_array().unwrap().len(), 15, "{result}");
     let report = text(&directory, "run-7/report.html");
     assert!(report.contains("is killed after a Relocate") && report.contains("lag, ms"));
     assert!(text(&directory, "run-7/registers.edn").starts_with("{:index 0"));

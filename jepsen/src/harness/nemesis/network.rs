@@ -1,5 +1,6 @@
 //! Links between nodes, and from them to their clients.
 
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use rand::rngs::StdRng;
 
 use super::{Excuse, Nemesis, endure, roles, some_seconds};
 use crate::harness::site::{Needs, Site};
+use crate::support::cluster::run;
 
 pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
@@ -61,7 +63,7 @@ pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
         name: "lost-replies",
         class: "N1",
-        what: "the leader hears its clients, and they do not hear it",
+        what: "the leader hears its clients, they do not hear it, and their connections break",
         excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: lost_replies,
@@ -89,12 +91,14 @@ fn stays_cut(site: &mut Site, random: &mut StdRng, what: String) {
     let lasts = some_seconds(random, 2.0, 6.0);
     site.broken(what, |site| {
         sleep(lasts);
-        assert!(
-            site.hosts.nodes.dropped() > 0,
-            "the cut links carried nothing"
-        );
-        site.hosts.nodes.heal();
+        heal_cut(site);
     });
+}
+
+fn heal_cut(site: &Site) {
+    let nodes = &site.hosts.nodes;
+    assert!(nodes.dropped() > 0, "the cut links carried nothing");
+    nodes.heal();
 }
 
 /// Nothing gets from the nodes on one side to those on the other, or back.
@@ -181,11 +185,30 @@ fn cut_all(site: &mut Site, random: &mut StdRng) {
 
 fn lost_replies(site: &mut Site, random: &mut StdRng) {
     let leader = site.leader();
-    site.hosts.nodes.mute(leader);
-    stays_cut(
-        site,
-        random,
-        format!("clients hear nothing from leader {leader}"),
+    let lasts = some_seconds(random, 2.0, 6.0);
+    let what = format!("clients hear nothing from leader {leader}");
+    site.broken(what, |site| {
+        site.hosts.nodes.mute(leader);
+        sleep(lasts / 2);
+        // Clients wait for a silent leader, so TCP would otherwise deliver every reply in the end.
+        abort_client_connections(site, leader);
+        sleep(lasts / 2);
+        heal_cut(site);
+    });
+}
+
+/// Destroys the sockets of a node's clients, with the replies that are queued in them.
+fn abort_client_connections(site: &Site, node: usize) {
+    let nodes = &site.hosts.nodes;
+    let ran = run(Command::new("nsenter")
+        .arg(nodes.inside(node))
+        .args(["ss", "--kill", "-Htn", "state", "established"])
+        .arg(format!("sport = :{}", site.cluster.nodes[node].port))
+        .args((0..site.nodes()).map(|peer| format!("and not dst {}", nodes.address(peer)))));
+    assert!(
+        ran.code == 0 && !ran.out.trim().is_empty(),
+        "no connection was aborted, which needs CONFIG_INET_DIAG_DESTROY: {}",
+        ran.err
     );
 }
 
