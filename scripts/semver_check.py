@@ -133,6 +133,9 @@ class Library:
             path = summary["path"] if summary else ["", value["path"].split("::")[-1]]
             # Our own types may move between modules and crates.
             crate = "" if path[0] in self.workspace else path[0]
+            # rustdoc does not expand aliases. With both parameters, this is the standard type.
+            if path == ["object_store", "Result"] and value["args"]["angle_bracketed"]["args"][1:]:
+                crate = "core"
             return [crate, path[-1], self.comparable(value["args"])]
         if "inputs" in value and "is_c_variadic" in value:
             value = value | {"inputs": [of_type for _name, of_type in value["inputs"]]}
