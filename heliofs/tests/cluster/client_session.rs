@@ -494,10 +494,13 @@ async fn a_blocking_lock_is_granted_cancelled_and_released_with_its_session() {
     // So does a session that another process ends for it.
     let third = nodes.session(None).await;
     let identity = first.suspend().await.unwrap();
-    assert!(third.test_lock(lock(4)).await.unwrap().is_some());
+    let mut waiting = Box::pin(third.lock(lock(4)));
+    assert_queued(&third, lock(4), &mut waiting).await;
     #[expect(deprecated, reason = "release 0.2.0 has it")]
     third.end_abandoned(&identity).await.unwrap();
-    assert_eq!(third.test_lock(lock(4)).await.unwrap(), None);
+    let before_expiry = Duration::from_millis(third.welcome().session_timeout_ms / 2);
+    let granted = tokio::time::timeout(before_expiry, waiting).await;
+    granted.expect("the session was left to expire").unwrap();
     third.detach().await;
     nodes.stop().await;
 }
