@@ -45,7 +45,8 @@ pub(super) async fn synced_log(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> 
     log.write_at(0, synced.clone()).await?;
     log.sync().await?;
     // Every sync below would fail if it needed the bucket.
-    a.bucket.set_down(rand::random_ratio(1, 3));
+    let is_down = rand::random_ratio(1, 3);
+    a.bucket.set_down(is_down);
     let writer = async {
         for record in 0..rand::random_range(1..40) {
             let data = vec![record; rand::random_range(1..6_000)];
@@ -63,6 +64,13 @@ pub(super) async fn synced_log(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> 
         pause(0..10_000).await;
         if rand::random_ratio(1, 3) {
             elect(cluster);
+            // Until a session resumes, it may be of a release that cannot read encrypted inline
+            // data. The leader grants no allowance meanwhile, so these syncs have to upload.
+            if is_down && crate::records::ENCRYPTION.get().is_some() {
+                a.bucket.set_down(false);
+                pause(2_000..2_001).await;
+                a.bucket.set_down(true);
+            }
         }
         sweep(b).await;
     };
