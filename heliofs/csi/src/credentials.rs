@@ -103,7 +103,11 @@ impl Credentials {
     /// What a client in this process needs, if the credentials were read from `directory`.
     pub(crate) fn client_config(&self, directory: &Path) -> Outcome<Config> {
         let bucket = |suffix: &str| {
-            let get = |key: &str| self.get(&format!("{key}{suffix}")).map(str::to_owned);
+            // A Secret that was made from files has their line endings, which mounts also ignore.
+            let get = |key: &str| {
+                let value = self.get(&format!("{key}{suffix}"))?.trim();
+                (!value.is_empty()).then(|| value.to_owned())
+            };
             let mut bucket = BucketOverride::default();
             (bucket.url, bucket.access_key, bucket.secret_key) =
                 (get("bucket"), get("access-key"), get("secret-key"));
@@ -141,6 +145,23 @@ impl Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bucket_settings_from_text_files_lose_their_line_endings() {
+        let secrets = [
+            (META, "helio://a\n"),
+            (TOKEN, "a-token-0123456789\n"),
+            ("bucket", "\n"),
+            ("access-key", "access\n"),
+            ("secret-key2", "secret\r\n"),
+        ];
+        let secrets = secrets.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let credentials = Credentials::new(secrets.into(), None).unwrap();
+        let config = credentials.client_config(Path::new("/")).unwrap();
+        assert_eq!(config.bucket.url, None);
+        assert_eq!(config.bucket.access_key.as_deref(), Some("access"));
+        assert_eq!(config.source_bucket.secret_key.as_deref(), Some("secret"));
+    }
 
     #[test]
     fn the_default_token_is_never_sent_to_the_address_of_another_secret() {
