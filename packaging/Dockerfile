@@ -5,6 +5,8 @@ FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends clang libclang-dev
 WORKDIR /source
 COPY . .
+# The commit that `heliofs version` reports, because the copy has no Git repository.
+ARG HELIOFS_COMMIT
 RUN cargo build --release --locked -p heliofs
 
 # Mounts run a newer image's program in an older image's container until their node is drained, so

@@ -68,6 +68,11 @@ jobs:
           docker run --rm --volume "$PWD/dist:/dist:ro" debian:bookworm-slim \
             sh -ec 'apt-get update; apt-get install -y /dist/*.deb; heliofs version'
 
+      - name: Install the wheel and import it
+        run: |
+          docker run --rm --volume "$PWD/dist:/dist:ro" python:3.11-slim-bookworm \
+            sh -ec 'pip install /dist/*.whl; python -c "import heliofs"'
+
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ runner.arch }}
@@ -90,7 +95,7 @@ jobs:
       - name: Build the image and start the program
         run: |
           version=${GITHUB_REF_NAME#v}
-          docker build --file packaging/Dockerfile --tag "heliofs:$version" .
+          docker build --file packaging/Dockerfile --build-arg "HELIOFS_COMMIT=${GITHUB_SHA:0:12}" --tag "heliofs:$version" .
           docker run --rm "heliofs:$version" version
           mkdir dist
           docker save "heliofs:$version" | gzip >"dist/heliofs-image-$version-$(uname -m).tar.gz"

@@ -15,7 +15,7 @@ Version: %{package_version}
 Release: 1
 Summary: POSIX file system on object storage
 License: Apache-2.0
-Requires: fuse3
+Requires: ca-certificates, fuse3
 
 %description
 The heliofs command runs metadata nodes, mounts, proxies and gateways, and

@@ -79,6 +79,7 @@ meta:
   replicas: 3
   # A class of fast, durable block storage. The default is the cluster's default class.
   storageClassName: ""
+  # Kubernetes rejects a later change of this value. For more space, expand each node's PersistentVolumeClaim.
   size: 20Gi
   # With `required`, no two metadata nodes share a Kubernetes node. Use it in production.
   antiAffinity: preferred
