@@ -23,7 +23,7 @@ pub(crate) struct Options {
     /// Where it is mounted.
     mount_point: PathBuf,
     /// Unmount even if operations hang or files are open. Data that cannot be flushed within 10 s
-    /// is discarded, and the affected files are listed.
+    /// is saved in the cache directory if possible, and the affected files are listed.
     #[arg(short, long)]
     force: bool,
     /// Detach the mount now. Its process exits once the last file is closed and all data is
