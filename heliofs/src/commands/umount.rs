@@ -1,6 +1,5 @@
 //! `heliofs umount`: has the mount store everything, unmounts, and waits until its process has ended.
 
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -157,7 +156,7 @@ fn store(note: &MountNote, options: &Options, json: bool) -> Outcome<bool> {
             not_stored(&answer.missing)
         ))
         .hint(format_args!(
-            "the mount keeps retrying{}; --force unmounts it and discards the unflushed data",
+            "the mount keeps retrying{}; --force unmounts it, and may lose the unflushed data",
             see_log(note)
         ))),
         Err(error) if control::takes_none(&error) => Ok(false),
@@ -188,10 +187,8 @@ fn give_up(note: &MountNote) -> Outcome {
             }
             break;
         }
-        // A crashed worker leaves its socket behind, and the next one replaces it. Any other mount
-        // that takes no questions is of an earlier build, or ends already.
-        let is_recovering = note.worker_pid.is_some() && note.socket().exists();
-        if !is_recovering || ends_within(note, POLL) {
+        // Any other mount that takes no questions is of an earlier build, or ends already.
+        if !note.has_lost_worker() || ends_within(note, POLL) {
             break;
         }
         if Instant::now() >= deadline {
@@ -227,13 +224,7 @@ fn end(note: &MountNote) -> Outcome {
             note.pid
         )));
     }
-    let arguments = std::fs::read(format!("/proc/{}/cmdline", note.pid)).unwrap_or_default();
-    let mount_point = note.mount_point.as_os_str().as_bytes();
-    // Another process may have its number by now.
-    if !arguments
-        .split(|byte| *byte == 0)
-        .any(|it| it == mount_point)
-    {
+    if !note.still_has_pid() {
         return Ok(());
     }
     eprintln!(

@@ -47,6 +47,9 @@ pub(crate) struct MountNote {
     /// The PID namespace in which `pid` is valid. Earlier releases do not record it.
     #[serde(default)]
     pub(crate) pid_namespace: Option<u64>,
+    /// When `pid` started, in clock ticks since boot. Earlier releases do not record it.
+    #[serde(default)]
+    pub(crate) started: Option<u64>,
     /// The file that the note was read from. `None` is the note of this process.
     #[serde(skip)]
     pub(crate) found_at: Option<PathBuf>,
@@ -124,6 +127,7 @@ impl MountNote {
         let part = stem.with_extension("part");
         let note = Self {
             pid_namespace: process::namespace(),
+            started: process::started(self.pid),
             ..self.clone()
         };
         let text = serde_json::to_vec(&note).while_("encode the mount's state file")?;
@@ -247,6 +251,22 @@ impl MountNote {
     pub(crate) fn alive(&self) -> bool {
         !self.is_in_other_namespace() && process::runs(self.pid)
             || !self.is_in_this_namespace() && process::listens(&self.socket())
+    }
+
+    /// Whether `pid` is still the mount's process, and not a later one with its number.
+    pub(crate) fn still_has_pid(&self) -> bool {
+        match self.started {
+            Some(started) => process::started(self.pid) == Some(started),
+            None => process::has_argument(self.pid, &self.mount_point),
+        }
+    }
+
+    /// Whether a mount that does not listen has lost its worker. A crashed worker leaves its socket
+    /// behind, but the next mount with the same device number may remove that.
+    pub(crate) fn has_lost_worker(&self) -> bool {
+        self.worker_pid.is_some_and(|worker| {
+            self.socket().exists() || self.is_in_this_namespace() && !process::runs(worker)
+        })
     }
 
     /// A silent socket proves nothing, because a keeper may be replacing a crashed worker.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -21,15 +22,33 @@ pub(super) fn runs(pid: u32) -> bool {
 }
 
 fn is_zombie(pid: u32) -> bool {
+    stat_field(pid, 3).is_some_and(|state| state.starts_with(['Z', 'X']))
+}
+
+/// When a process of this PID namespace started, in clock ticks since boot.
+pub(super) fn started(pid: u32) -> Option<u64> {
+    stat_field(pid, 22)?.parse().ok()
+}
+
+/// A field after the process's name, by its number in proc_pid_stat(5).
+fn stat_field(pid: u32, number: usize) -> Option<String> {
     // After `unshare --pid`, /proc may still have the numbers of the outer namespace.
     let own = std::process::id().to_string();
-    if !fs::read_link("/proc/self").is_ok_and(|it| it == Path::new(&own)) {
-        return false;
+    if fs::read_link("/proc/self").ok()? != Path::new(&own) {
+        return None;
     }
-    // In proc_pid_stat(5), the state follows the name, which may contain parentheses itself.
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ")
-        .is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']))
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The name may contain parentheses itself.
+    let (_, from_third) = stat.rsplit_once(") ")?;
+    from_third.split(' ').nth(number - 3).map(str::to_owned)
+}
+
+/// Whether a process was started with exactly this path.
+pub(super) fn has_argument(pid: u32, path: &Path) -> bool {
+    let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    arguments
+        .split(|byte| *byte == 0)
+        .any(|it| it == path.as_os_str().as_bytes())
 }
 
 /// Whether a process listens at a socket. It does not wait for one that hangs.

@@ -64,15 +64,30 @@ fn closed_data_that_the_recovery_finds_in_conflict_fails_the_unmount() {
     assert_eq!(fs::read(other.join("closed")).unwrap(), b"theirs");
 }
 
-#[test]
-#[ignore = "needs root and FUSE"]
-fn a_forced_unmount_ends_a_recovery_that_cannot_finish_and_says_so() {
-    let mut cluster = cluster();
-    let mut mount = cluster.mount(VOLUME);
+fn assert_force_ends_recovery(mut cluster: Cluster, mut mount: Mount) {
     cluster.kill_node(0);
     kill(mount.worker(), Signal::SIGKILL).unwrap();
     mount.process.wait_for_line("has crashed");
     let forced = cluster.run(&["umount", "--force", mount.path.to_str().unwrap()]);
     forced.failure(1, "had not recovered");
     assert!(!mount.process.wait(SOON).success());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_forced_unmount_ends_a_recovery_that_cannot_finish_however_the_mount_point_was_typed() {
+    let cluster = cluster();
+    let with_slash = ["bash", "-c", r#"exec "$0" "$1" "$2" "$3/" "${@:4}""#];
+    let mount = Mount::wrapped(&with_slash, &cluster, VOLUME, &[]);
+    assert_force_ends_recovery(cluster, mount);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_forced_unmount_ends_a_recovery_whose_socket_is_gone() {
+    let cluster = cluster();
+    let mount = cluster.mount(VOLUME);
+    // A mount in another PID namespace does this if it gets the device number after the unmount.
+    fs::remove_file(format!("/run/heliofs/{}.sock", mount.process.pid())).unwrap();
+    assert_force_ends_recovery(cluster, mount);
 }
