@@ -37,8 +37,8 @@ use crate::target::connect::{self, Access};
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// A TOML configuration file. Its keys are these options' names, with `_` for `-`. Repeat it to
-    /// run one node per file, each of a different meta store.
+    /// A TOML configuration file. The guide to metadata nodes lists its keys. Repeat it to run one
+    /// node per file, each of a different meta store.
     #[arg(long, value_name = "FILE")]
     config: Vec<PathBuf>,
     /// The node's ID in its cluster. It must not be 0, and must never be reused with another disk.
