@@ -266,6 +266,12 @@ impl<V: View> View for Overlay<V> {
         records_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
         let mut found = Vec::new();
+        if from >= to || records_max == 0 {
+            return Ok(found);
+        }
+        // If the changes alone fill the page, nothing before them matters. The base could walk over many removed records there.
+        let mut live = self.changes_in(from, to).filter(|it| it.new.is_some());
+        let from = live.nth_back(records_max - 1).map_or(from, |it| &it.key);
         let mut cursor = Bytes::copy_from_slice(to);
         while found.len() < records_max && *from < cursor[..] {
             let wanted = records_max - found.len();
@@ -324,12 +330,45 @@ mod tests {
         Bytes::copy_from_slice(&[number])
     }
 
+    /// An empty store that records where its backward scans end.
+    #[derive(Default)]
+    struct Ends(std::sync::Mutex<Vec<u8>>);
+
+    type Page = Result<Vec<(Bytes, Bytes)>, Corruption>;
+
+    impl View for Ends {
+        fn get(&self, _: &[u8]) -> Result<Option<Bytes>, Corruption> {
+            Ok(None)
+        }
+
+        fn scan(&self, _: &[u8], _: &[u8], _: usize) -> Page {
+            Ok(Vec::new())
+        }
+
+        fn scan_back(&self, from: &[u8], _: &[u8], _: usize) -> Page {
+            self.0.lock().unwrap().push(from[0]);
+            Ok(Vec::new())
+        }
+    }
+
+    #[test]
+    fn a_backward_scan_does_not_search_the_base_before_the_changes_that_fill_its_page() {
+        let mut overlay = Overlay::new(Ends::default());
+        overlay.set(bytes(10), Some(bytes(0))).unwrap();
+        overlay.set(bytes(20), Some(bytes(0))).unwrap();
+        overlay.set(bytes(25), None).unwrap();
+        for records_max in 1..=3 {
+            overlay.scan_back(&[0], &[30], records_max).unwrap();
+        }
+        assert_eq!(*overlay.base.0.lock().unwrap(), [20, 10, 0]);
+    }
+
     proptest! {
         #[test]
         fn an_overlay_reads_as_if_its_changes_were_written(
             base in proptest::collection::btree_map(0u8..40, any::<u8>(), 0..30),
             changes in proptest::collection::vec((0u8..40, proptest::option::of(any::<u8>())), 0..40),
-            from in 0u8..40, to in 0u8..41, records_max in 0usize..50,
+            from in 0u8..40, to in 0u8..41, records_max in prop_oneof![0usize..4, 0usize..50],
         ) {
             let base: BTreeMap<Bytes, Bytes> = base.into_iter().map(|(k, v)| (bytes(k), bytes(v))).collect();
             let mut model = base.clone();

@@ -57,7 +57,7 @@ pub(crate) fn live_extents(
         return Ok(found);
     }
     let erased = Erased::load(view, volume, ino, inode)?;
-    let before = last_live_before(view, volume, ino, &erased, offset)?;
+    let before = last_live_before(view, volume, ino, &erased, (0, offset))?;
     found
         .extents
         .extend(before.filter(|(start, extent)| start + extent.length > offset));
@@ -93,16 +93,17 @@ pub(crate) fn live_extents(
     }
 }
 
-/// The last live extent that begins before `offset` and is near enough to reach it.
+/// The last live extent that begins in [first, offset) and is near enough to reach `offset`.
 fn last_live_before(
     view: &impl View,
     volume: VolumeId,
     ino: Ino,
     erased: &Erased,
-    offset: u64,
+    (first, offset): (u64, u64),
 ) -> Result<Option<(u64, ExtentRecord)>, Corruption> {
     // No extent is longer than a frame.
-    let from = keys::extent(volume, ino, offset.saturating_sub(FRAME_BYTES_MAX));
+    let first = first.max(offset.saturating_sub(FRAME_BYTES_MAX));
+    let from = keys::extent(volume, ino, first);
     let mut to = keys::extent(volume, ino, offset);
     // The first record decides unless it is dead; then many dead ones may lie before the live one that covers them.
     let mut wanted = 1;
@@ -172,7 +173,7 @@ pub(crate) fn erase<V: View>(
     }
     let (volume, size) = (txn.volume, inode.size);
     let erased = Erased::load(txn.view(), volume, ino, inode)?;
-    let mut left = last_live_before(txn.view(), volume, ino, &erased, from)?;
+    let mut left = last_live_before(txn.view(), volume, ino, &erased, (0, from))?;
     // No live extent reaches behind the size; dead ones lie under their ranges.
     if from >= size {
         return Ok(left);
@@ -199,8 +200,8 @@ pub(crate) fn erase<V: View>(
     // An extent that begins inside and reaches over the end.
     if !covered
         && to < size
-        && let Some((start, extent)) = last_live_before(txn.view(), volume, ino, &erased, to)?
-        && start >= from
+        && let Some((start, extent)) =
+            last_live_before(txn.view(), volume, ino, &erased, (from, to))?
         && start + extent.length > to
     {
         let end = start + extent.length;
