@@ -99,6 +99,10 @@ impl View for BTreeMap<Bytes, Bytes> {
     }
 }
 
+/// How many removals a backward scan skips in search of a lower bound. Without a limit, each command of a group that punches holes
+/// would walk over the removals of all earlier ones.
+const REMOVALS_SKIPPED_MAX: usize = 64;
+
 /// A view with changes on top that are not written yet. A group of commands is applied to one overlay, one after the other, and
 /// written as one batch.
 #[derive(Debug)]
@@ -270,8 +274,11 @@ impl<V: View> View for Overlay<V> {
             return Ok(found);
         }
         // If the changes alone fill the page, nothing before them matters. The base could walk over many removed records there.
-        let mut live = self.changes_in(from, to).filter(|it| it.new.is_some());
-        let from = live.nth_back(records_max - 1).map_or(from, |it| &it.key);
+        let nearest = self.changes_in(from, to).rev();
+        let mut live = nearest
+            .take(records_max.saturating_add(REMOVALS_SKIPPED_MAX))
+            .filter(|it| it.new.is_some());
+        let from = live.nth(records_max - 1).map_or(from, |it| &it.key);
         let mut cursor = Bytes::copy_from_slice(to);
         while found.len() < records_max && *from < cursor[..] {
             let wanted = records_max - found.len();
