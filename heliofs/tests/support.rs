@@ -6,6 +6,7 @@
 //! - [`health`]: metrics and readiness of a process; [`secured`]: a cluster with TLS and encryption
 //! - [`mirror`]: a second region; [`relay`]: the link between
 //! - [`edge`]: a region with proxies, far from its bucket; [`capture`]: what can be read on the way
+//! - [`data`]: file contents that are cheap to make and to check
 //! - [`load`]: writers that know what was acknowledged, and check it later; [`clocked`]: one that knows when
 
 // Each test file uses a part of it.
@@ -20,6 +21,7 @@
 pub mod capture;
 pub mod clocked;
 pub mod cluster;
+pub mod data;
 pub mod disk;
 pub mod edge;
 pub mod faults;
@@ -44,6 +46,7 @@ pub mod user;
 pub use capture::Capture;
 pub use clocked::Clocked;
 pub use cluster::{ALWAYS_UPLOAD, BACKUP, Cluster, Ran, always_upload};
+pub use data::{noise, repeated};
 pub use disk::Disk;
 pub use edge::{Edge, Proxy};
 pub use faults::{Fault, FaultyS3};
@@ -58,14 +61,10 @@ pub use process::Process;
 pub use relay::Relay;
 pub use s3::S3;
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-
-use bytes::Bytes;
-use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
 
 /// Looks again and again until `look` finds something; panics when it does not within `within`.
 pub fn wait_for<T>(what: &str, within: Duration, mut look: impl FnMut() -> Option<T>) -> T {
@@ -83,6 +82,13 @@ pub fn wait_for<T>(what: &str, within: Duration, mut look: impl FnMut() -> Optio
     }
 }
 
+/// Whether nothing listens at `address` yet. This is much cheaper than starting a client to find
+/// out. It is false wherever a client might see another network than this process does.
+pub fn is_closed(address: &str) -> bool {
+    spawner::shares_loopback(address)
+        && TcpStream::connect(address).is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
+}
+
 /// Ends a thread's loop when dropped, also by a panic: its scope would wait for it for ever.
 pub struct SetAtEnd<'a>(pub &'a AtomicBool);
 
@@ -90,20 +96,6 @@ impl Drop for SetAtEnd<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
-}
-
-/// Bytes that nothing compresses and that repeat nowhere; the same for the same seed.
-pub fn noise(length: usize, seed: u64) -> Bytes {
-    let mut bytes = vec![0; length];
-    StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
-    Bytes::from(bytes)
-}
-
-/// `period` again and again. It is much cheaper than computing each byte.
-pub fn repeated(period: &[u8], length: usize) -> Vec<u8> {
-    let mut bytes = period.repeat(length.div_ceil(period.len().max(1)));
-    bytes.truncate(length);
-    bytes
 }
 
 /// The size of a soak or scale test: `short` in `make test`, and `long` in `make test-long`.

@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::*;
+use crate::support::data::contains;
 use crate::support::mirror::tree;
 use crate::support::s3::SECRET_KEY;
 use crate::support::token::{keep, token};
@@ -249,7 +250,7 @@ fn new_nodes_at_the_old_addresses_can_have_another_token() {
 fn reveals(file: &Path, text: &str) -> bool {
     use std::io::Read;
     let bytes = fs::read(file).unwrap_or_default();
-    let has = |bytes: &[u8]| bytes.windows(text.len()).any(|it| it == text.as_bytes());
+    let has = |bytes: &[u8]| contains(bytes, text.as_bytes());
     let mut frames =
         (0..bytes.len()).filter(|at| bytes[*at..].starts_with(&[0x28, 0xb5, 0x2f, 0xfd]));
     has(&bytes)

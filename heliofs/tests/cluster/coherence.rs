@@ -324,8 +324,13 @@ fn who_reads_while_the_other_mount_appends_reads_less_but_never_what_nobody_wrot
                     let mut last = 0;
                     while !done.load(Ordering::Relaxed) {
                         let found = fs::read(&path).unwrap();
-                        let zero = found.iter().position(|byte| *byte == 0);
-                        assert_eq!(zero, None, "of {} bytes; {last} before", found.len());
+                        let zero = || found.iter().position(|byte| *byte == 0);
+                        assert!(
+                            !found.contains(&0),
+                            "a zero at {:?} of {} bytes; {last} before",
+                            zero(),
+                            found.len()
+                        );
                         assert!(found.len() >= last, "{} after {last}", found.len());
                         last = found.len();
                     }

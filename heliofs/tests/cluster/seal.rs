@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::support::data::contains;
 use crate::support::odd_s3::OddS3;
 use crate::support::token::{keep, token};
 use crate::support::{Cluster, Mount, scratch};
@@ -20,10 +21,7 @@ pub(crate) fn holds(path: &Path, secret: &[u8]) -> bool {
         Ok(entries) => entries
             .into_iter()
             .any(|entry| holds(&entry.unwrap().path(), secret)),
-        Err(_) => fs::read(path)
-            .unwrap()
-            .windows(secret.len())
-            .any(|it| it == secret),
+        Err(_) => contains(&fs::read(path).unwrap(), secret),
     }
 }
 

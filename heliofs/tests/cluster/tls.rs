@@ -233,11 +233,7 @@ fn overheard(tls: bool) -> Vec<(&'static str, bool)> {
         let heard = capture.heard();
         (heard.len() > large.len()).then_some(heard)
     });
-    let is_heard = |secret: &str| {
-        heard
-            .windows(secret.len())
-            .any(|it| it == secret.as_bytes())
-    };
+    let is_heard = |secret: &str| support::data::contains(&heard, secret.as_bytes());
     secrets
         .map(|(what, secret)| (what, is_heard(secret)))
         .into()

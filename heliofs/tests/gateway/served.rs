@@ -7,7 +7,7 @@ use std::time::Duration;
 use object_store::aws::{AmazonS3, AmazonS3Builder, S3ConditionalPut};
 
 use crate::support::cluster::{HELIOFS, run};
-use crate::support::{Cluster, Process, free_ports, scratch, wait_for};
+use crate::support::{Cluster, Process, free_ports, is_closed, scratch, wait_for};
 
 /// Serves a volume's files as objects; killed when dropped.
 pub(crate) struct Gateway {
@@ -70,6 +70,9 @@ impl Gateway {
         wait_for("the gateway", Duration::from_secs(60), || {
             if let Some(ended) = process.ended() {
                 panic!("the gateway ended ({ended}):\n{}", process.log_tail());
+            }
+            if is_closed(&address) {
+                return None;
             }
             let health = format!("{url}/healthz");
             let answer = run(Command::new("curl").args(["-sf", &health]));

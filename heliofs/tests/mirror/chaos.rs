@@ -56,9 +56,7 @@ fn content(version: u64) -> Vec<u8> {
         6 if may_be_large => random.random_range(1 << 20..5 << 20),
         _ => random.random_range(5_000..250_000),
     };
-    let start = bytes.len();
-    bytes.resize(start + length, 0);
-    random.fill(&mut bytes[start..]);
+    bytes.extend_from_slice(&support::noise(length, version));
     bytes
 }
 

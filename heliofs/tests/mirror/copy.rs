@@ -29,8 +29,7 @@ fn write_files(root: &Path, seed: u64, files: usize) {
             4 => random.random_range(4 << 20..7 << 20),
             _ => random.random_range(5000..200_000),
         };
-        let mut bytes = vec![0; length];
-        random.fill(&mut bytes[..]);
+        let bytes = support::noise(length, random.random());
         let mut file = File::create(root.join(format!("{seed}-{number}"))).unwrap();
         file.write_all(&bytes).unwrap();
         file.sync_all().unwrap();
@@ -568,8 +567,7 @@ fn a_token_waited_for_with_data_means_every_byte() {
                     fs::remove_file(&path).ok();
                 }
                 _ => {
-                    let mut bytes = vec![0; random.random_range(1..600_000)];
-                    random.fill(&mut bytes[..]);
+                    let bytes = support::noise(random.random_range(1..600_000), random.random());
                     let mut file = File::create(&path).unwrap();
                     file.write_all(&bytes).unwrap();
                     file.sync_all().unwrap();

@@ -10,7 +10,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rand::{RngCore, SeedableRng};
 use serde_json::Value;
 use support::mirror::{
     assert_mirror_equal, catch_up, give_bucket, mirror_of, mirror_status, wait_complete,
@@ -22,9 +21,7 @@ const VOLUME: &str = "both";
 
 /// Synced, and of bytes that don't pack.
 fn write(path: &Path, length: usize) {
-    let mut random = rand::rngs::StdRng::seed_from_u64(length as u64);
-    let mut bytes = vec![0; length];
-    random.fill_bytes(&mut bytes);
+    let bytes = support::noise(length, length as u64);
     let mut file = File::create(path).unwrap();
     file.write_all(&bytes).unwrap();
     file.sync_all().unwrap();

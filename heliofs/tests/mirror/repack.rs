@@ -106,8 +106,7 @@ fn write_files(root: &Path) {
             scope.spawn(move || {
                 for number in (writer..FILES).step_by(WRITERS) {
                     let mut random = rand::rngs::StdRng::seed_from_u64(number as u64);
-                    let mut bytes = vec![0; random.random_range(30_000..90_000)];
-                    random.fill(&mut bytes[..]);
+                    let bytes = support::noise(random.random_range(30_000..90_000), number as u64);
                     let mut file = File::create(root.join(format!("{number}"))).unwrap();
                     file.write_all(&bytes).unwrap();
                 }

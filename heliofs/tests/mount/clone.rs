@@ -42,7 +42,8 @@ fn a_clone_is_the_same_shares_the_data_and_lives_by_itself() {
     let mount = cluster.mount("twins");
     let source = mount.join("source");
     fs::create_dir_all(source.join("deep/er")).unwrap();
-    let large: Vec<u8> = (0..9_000_000u32).map(|n| (n >> 5) as u8).collect();
+    let period: Vec<u8> = (0..8192u32).map(|n| (n >> 5) as u8).collect();
+    let large = support::repeated(&period, 9_000_000);
     fs::write(source.join("large"), &large).unwrap();
     fs::write(source.join("deep/small"), "small").unwrap();
     fs::hard_link(source.join("deep/small"), source.join("deep/er/linked")).unwrap();

@@ -128,12 +128,8 @@ fn a_full_volume_says_so_and_takes_data_again_after_a_removal() {
             .ok()
     });
     drop(second);
-    assert!(
-        fs::read(mount.join("second"))
-            .unwrap()
-            .iter()
-            .all(|byte| *byte == 2)
-    );
+    let found = fs::read(mount.join("second")).unwrap();
+    assert!(support::data::is_filled(&found, 2));
 }
 
 #[test]

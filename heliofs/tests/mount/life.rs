@@ -112,7 +112,7 @@ fn a_mount_whose_process_was_killed_is_replaced_and_synced_data_is_there() {
     let found = fs::read(mount.join("synced")).unwrap();
     assert!(found.starts_with(&synced), "what was synced is there");
     assert!(
-        found[synced.len()..].iter().all(|byte| *byte == 8),
+        support::data::is_filled(&found[synced.len()..], 8),
         "and what follows is what was written"
     );
     run(Command::new(HELIOFS).arg("umount").arg(&mount.path)).success();

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use support::data::{is_filled, resize};
 use support::{Cluster, Mount, noise};
 
 const NOBODY: u32 = 65534;
@@ -127,7 +128,7 @@ fn overwrites_truncations_and_holes_agree_with_a_byte_array() {
         match random(10) {
             0 => {
                 file.set_len(offset).unwrap();
-                model.resize(offset as usize, 0);
+                resize(&mut model, offset as usize);
             }
             1 => file.sync_all().unwrap(),
             2 => {
@@ -149,7 +150,7 @@ fn overwrites_truncations_and_holes_agree_with_a_byte_array() {
                 file.write_all_at(&data, offset).unwrap();
                 let end = offset as usize + length;
                 if length > 0 && model.len() < end {
-                    model.resize(end, 0);
+                    resize(&mut model, end);
                 }
                 model[offset as usize..][..length.min(end - offset as usize)]
                     .copy_from_slice(&data);
@@ -689,7 +690,7 @@ fn sparse_files_know_their_data_and_holes() {
     assert!(status.success());
     let mut buffer = vec![1; 4096];
     file.read_exact_at(&mut buffer, 1 << 35).unwrap();
-    assert!(buffer.iter().all(|byte| *byte == 0));
+    assert!(is_filled(&buffer, 0));
     // Copies share: no data is read or written.
     let copied = Command::new("cp")
         .args(["--reflink=never", "--sparse=auto"])
@@ -746,7 +747,7 @@ fn ten_thousand_random_extents_in_a_sparse_tebibyte_read_back() {
         if !last.contains_key(&place) {
             holes += 1;
             file.read_exact_at(&mut buffer, place).unwrap();
-            assert!(buffer.iter().all(|byte| *byte == 0), "a hole at {place}");
+            assert!(is_filled(&buffer, 0), "a hole at {place}");
         }
     }
     assert!(holes > 400, "{holes}");

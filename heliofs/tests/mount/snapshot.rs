@@ -24,7 +24,8 @@ fn a_snapshot_keeps_what_was_there_and_nobody_changes_it() {
     let mount = cluster.mount("kept");
     let work = mount.join("work");
     fs::create_dir_all(work.join("deep")).unwrap();
-    let large: Vec<u8> = (0..6_000_000u32).map(|n| (n >> 4) as u8).collect();
+    let period: Vec<u8> = (0..4096u32).map(|n| (n >> 4) as u8).collect();
+    let large = support::repeated(&period, 6_000_000);
     fs::write(work.join("large"), &large).unwrap();
     fs::write(work.join("deep/small"), "small").unwrap();
     fs::set_permissions(work.join("deep/small"), fs::Permissions::from_mode(0o640)).unwrap();

@@ -38,9 +38,7 @@ fn block(id: u64) -> Vec<u8> {
     if id == 0 {
         return vec![0; BLOCK];
     }
-    let mut bytes = vec![0; BLOCK];
-    StdRng::seed_from_u64(id).fill(&mut bytes[..]);
-    bytes
+    support::noise(BLOCK, id).into()
 }
 
 /// One thread's files: the blocks that each must hold. Clones hold the same blocks.

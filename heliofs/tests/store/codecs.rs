@@ -12,7 +12,7 @@ use support::{Cluster, Mount, S3, noise};
 const WORDS: &[u8] = b"To be, or not to be, that is the question. ";
 
 fn prose(length: usize) -> Vec<u8> {
-    WORDS.iter().copied().cycle().take(length).collect()
+    support::repeated(WORDS, length)
 }
 
 fn files_below(directory: &Path) -> Vec<PathBuf> {
@@ -347,7 +347,7 @@ fn an_encrypted_volume_shows_nothing_to_whoever_has_only_the_bucket() {
     for directory in [cluster.directory.join("bucket/secret"), cache] {
         for file in files_below(&directory) {
             let bytes = fs::read(&file).unwrap();
-            let readable = bytes.windows(9).any(|window| window == &WORDS[..9]);
+            let readable = support::data::contains(&bytes, &WORDS[..9]);
             assert!(!readable, "{} is in the clear", file.display());
             looked_at += usize::from(bytes.len() > 1000);
         }

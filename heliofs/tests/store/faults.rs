@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use support::data::{noise, resize};
 use support::{Cluster, Fault, FaultyS3, Mount, Process, S3, scratch, tools, wait_for};
 
 /// Of requests that can be hit by the fault.
@@ -107,11 +108,11 @@ impl Load {
         match self.random.random_range(0..100) {
             0..40 => {
                 let offset = self.random.random_range(0..FILE_BYTES_MAX - (64 << 10));
-                let mut bytes = vec![0; self.random.random_range(1..64 << 10)];
-                self.random.fill(&mut bytes[..]);
+                let bytes = noise(self.random.random_range(1..64 << 10), self.random.random());
                 self.until_done(file, || open()?.write_all_at(&bytes, offset as u64));
                 let model = &mut self.model[file];
-                model.resize(model.len().max(offset + bytes.len()), 0);
+                let length = model.len().max(offset + bytes.len());
+                resize(model, length);
                 model[offset..offset + bytes.len()].copy_from_slice(&bytes);
             }
             40..75 => self.check(file, &path),
@@ -121,13 +122,12 @@ impl Load {
             85..92 => {
                 let length = self.random.random_range(0..FILE_BYTES_MAX);
                 self.until_done(file, || open()?.set_len(length as u64));
-                self.model[file].resize(length, 0);
+                resize(&mut self.model[file], length);
             }
             _ => {
                 self.names += 1;
                 let new = self.directory.join(format!("new-{}", self.names));
-                let mut bytes = vec![0; self.random.random_range(1..100 << 10)];
-                self.random.fill(&mut bytes[..]);
+                let bytes = noise(self.random.random_range(1..100 << 10), self.random.random());
                 self.until_done(file, || File::create(&new)?.write_all_at(&bytes, 0));
                 self.until_done(file, || match fs::rename(&new, &path) {
                     // Its answer was lost, and it took effect.
@@ -136,7 +136,7 @@ impl Load {
                     }
                     renamed => renamed,
                 });
-                self.model[file] = bytes;
+                self.model[file] = bytes.to_vec();
             }
         }
         self.done.operations.fetch_add(1, Ordering::Relaxed);

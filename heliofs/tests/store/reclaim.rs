@@ -15,9 +15,7 @@ use support::cluster::HELIOFS;
 use support::{Cluster, Mount, Process, Ran, scratch, wait_for};
 
 fn content(length: usize, seed: u32) -> Vec<u8> {
-    (0..length as u32)
-        .map(|n| ((n ^ seed << 20).wrapping_mul(2_654_435_761) >> 24) as u8)
-        .collect()
+    support::data::pattern(length, seed as usize)
 }
 
 fn objects(bucket: &Path) -> Vec<PathBuf> {

@@ -218,9 +218,10 @@ impl Cluster {
     fn wait_for_node(&mut self, index: usize) {
         let url = self.nodes[index].url();
         let id = self.nodes[index].id;
+        let address = self.nodes[index].address();
         let what = format!("a response of node {id}");
         wait_for(&what, Duration::from_secs(60), || {
-            if self.run(&["raft", "status", &url]).code == 0 {
+            if !super::is_closed(&address) && self.run(&["raft", "status", &url]).code == 0 {
                 return Some(());
             }
             let process = self.nodes[index].process.as_mut().unwrap();

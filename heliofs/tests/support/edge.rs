@@ -1,5 +1,7 @@
 //! A region that is far from its bucket: whatever crosses the link is counted. Proxies and mounts there.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -130,6 +132,9 @@ impl Proxy {
             if let Some(ended) = process.ended() {
                 panic!("the proxy ended ({ended}):\n{}", process.log_tail());
             }
+            if super::is_closed(&address) {
+                return None;
+            }
             let answer = run(Command::new("curl").args(["-sf", &health]));
             (answer.code == 0).then_some(())
         });
@@ -158,10 +163,34 @@ impl Proxy {
 
 /// As [`Proxy::ask`], without the token.
 pub fn ask(address: &str, path: &str, more: &[&str]) -> (String, String) {
+    // Tests poll these two, and each start of curl costs more than the request.
+    if matches!(path, "/metrics" | "/ready")
+        && let Some(response) = ask_directly(address, path, more)
+    {
+        return response;
+    }
     let url = format!("http://{address}{path}");
     let ran = run(Command::new("curl")
         .args(["-s", "-w", r"\n%{http_code}", &url])
         .args(more));
     let (body, status) = ran.out.rsplit_once('\n').unwrap();
     (status.to_owned(), body.to_owned())
+}
+
+/// As [`ask`], without a process. Returns `None` if the request needs `curl` or gets no response.
+fn ask_directly(address: &str, path: &str, more: &[&str]) -> Option<(String, String)> {
+    if !super::spawner::shares_loopback(address) {
+        return None;
+    }
+    let header = match more {
+        [] => String::new(),
+        ["-H", header] => format!("{header}\r\n"),
+        _ => return None,
+    };
+    let request = format!("GET {path} HTTP/1.0\r\nhost: {address}\r\n{header}\r\n");
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.write_all(request.as_bytes()).ok()?;
+    let response = std::io::read_to_string(stream).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.to_owned(), body.to_owned()))
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::hash::{DefaultHasher, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
 
+use super::data::hash;
 use super::{Cluster, Ran, S3, scratch, wait_for};
 
 /// Nodes that mirror `source`, which they reach at `url`.
@@ -268,10 +268,4 @@ pub fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
         }
     }
     found
-}
-
-fn hash(bytes: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(bytes);
-    hasher.finish()
 }

@@ -160,6 +160,9 @@ impl S3 {
                 "weed ended:\n{}",
                 self.process.log_tail()
             );
+            if super::is_closed(self.url.trim_start_matches("http://")) {
+                return None;
+            }
             let answer = super::cluster::run(Command::new("curl").args([
                 "-s",
                 "-o",

@@ -82,6 +82,11 @@ pub fn within<T>(network: String, work: impl FnOnce() -> T) -> T {
     work()
 }
 
+/// Whether `address` is on a loopback interface that this thread and its commands share.
+pub fn shares_loopback(address: &str) -> bool {
+    address.starts_with("127.0.0.1:") && NETWORK.with_borrow(Option::is_none)
+}
+
 fn quote(text: &std::ffi::OsStr) -> String {
     let text = text.to_str().expect("tests use names that are text");
     assert!(!text.contains('\n'), "one line a command");

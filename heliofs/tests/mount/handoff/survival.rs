@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -35,7 +34,7 @@ fn tree(root: &Path) -> io::Result<BTreeMap<PathBuf, String>> {
                 fs::read_link(entry.path())?.display().to_string()
             } else {
                 let bytes = fs::read(entry.path())?;
-                let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&bytes);
+                let hash = crate::support::data::hash(&bytes);
                 format!("{} bytes with hash {hash:x}", bytes.len())
             };
             let attr = entry.metadata()?;

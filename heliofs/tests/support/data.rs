@@ -1,0 +1,85 @@
+//! Makes and searches test data.
+//!
+//! Tests compile without optimization, where an iterator costs several calls for each item. These
+//! functions therefore use `while` loops over slices, or copy whole blocks.
+
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Mutex;
+
+use bytes::Bytes;
+
+/// Bytes that nothing compresses and that repeat nowhere; the same for the same seed.
+pub fn noise(length: usize, seed: u64) -> Bytes {
+    const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+    let count = length.div_ceil(16);
+    let mut blocks = vec![[0u8; 16]; count];
+    let slice = blocks.as_mut_slice();
+    // Each block is a bijective function of the seed and its position, so no two are equal.
+    let mut state = (u128::from(seed) << 64).wrapping_mul(ODD);
+    let mut at = 0;
+    while at < count {
+        state = state.wrapping_add(ODD);
+        let mixed = (state ^ (state >> 64)).wrapping_mul(ODD);
+        slice[at] = (mixed ^ (mixed >> 64)).to_le_bytes();
+        at += 1;
+    }
+    let mut bytes = blocks.into_flattened();
+    bytes.truncate(length);
+    Bytes::from(bytes)
+}
+
+/// Compressible bytes without a period: one fixed sequence, from position `start` on.
+pub fn pattern(length: usize, start: usize) -> Vec<u8> {
+    static SEQUENCE: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+    let mut sequence = SEQUENCE.lock().unwrap();
+    let (mut at, end) = (sequence.len(), start + length);
+    resize(&mut sequence, at.max(end));
+    let slice = sequence.as_mut_slice();
+    while at < end {
+        slice[at] = ((at as u64 * 2_654_435_761) >> 24) as u8;
+        at += 1;
+    }
+    slice[start..end].to_vec()
+}
+
+/// `period` again and again. It is much cheaper than computing each byte.
+pub fn repeated(period: &[u8], length: usize) -> Vec<u8> {
+    let mut bytes = period.repeat(length.div_ceil(period.len().max(1)));
+    bytes.truncate(length);
+    bytes
+}
+
+/// Truncates `bytes`, or extends them with zeros. `Vec::resize` writes one byte at a time.
+pub fn resize(bytes: &mut Vec<u8>, length: usize) {
+    let mut zeros = vec![0; length.saturating_sub(bytes.len())];
+    bytes.append(&mut zeros);
+    bytes.truncate(length);
+}
+
+/// Whether all of `bytes` are `value`.
+pub fn is_filled(bytes: &[u8], value: u8) -> bool {
+    bytes == repeated(&[value], bytes.len())
+}
+
+/// Whether `wanted`, which must not be empty, occurs in `bytes`.
+pub fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
+    let (mut at, end, first) = (0, bytes.len(), wanted[0]);
+    while at < end {
+        if bytes[at] == first && bytes[at..].starts_with(wanted) {
+            return true;
+        }
+        at += 1;
+    }
+    false
+}
+
+/// A hash for comparing file contents. The optimized CRC of each page does most of the work.
+pub fn hash(bytes: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for page in bytes.chunks(4096) {
+        hasher.write_u32(crc32fast::hash(page));
+    }
+    // All records that end in their own CRC have the same CRC.
+    hasher.write(&bytes[bytes.len().saturating_sub(32)..]);
+    hasher.finish()
+}
