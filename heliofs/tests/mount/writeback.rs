@@ -26,14 +26,9 @@ const SOON: Duration = Duration::from_secs(60);
 const HELD: &[&str] = &["--writeback", "--upload-delay", "1h"];
 
 fn content(number: usize, length: usize) -> Vec<u8> {
-    // Byte `at` is `at * 7 + at / 256 + number * 31`. Each 256 bytes are a rotation of the
-    // multiples of 7, in which 183 steps add 1.
-    let sevens: Vec<u8> = (0..512usize).map(|at| (at * 7) as u8).collect();
-    let mut period = Vec::new();
-    for row in 0..length.div_ceil(256).min(256) {
-        let start = (row + number * 31) % 256 * 183 % 256;
-        period.extend_from_slice(&sevens[start..start + 256]);
-    }
+    let period: Vec<u8> = (0..length.min(1 << 16))
+        .map(|at| (at * 7 + at / 256 + number * 31) as u8)
+        .collect();
     crate::support::repeated(&period, length)
 }
 

@@ -3,7 +3,6 @@
 //! Tests compile without optimization, where an iterator costs several calls for each item. These
 //! functions therefore use `while` loops over slices, or copy whole blocks.
 
-use std::hash::{DefaultHasher, Hasher};
 use std::sync::Mutex;
 
 use bytes::Bytes;
@@ -71,15 +70,4 @@ pub fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
         at += 1;
     }
     false
-}
-
-/// A hash for comparing file contents. The optimized CRC of each page does most of the work.
-pub fn hash(bytes: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    for page in bytes.chunks(4096) {
-        hasher.write_u32(crc32fast::hash(page));
-    }
-    // All records that end in their own CRC have the same CRC.
-    hasher.write(&bytes[bytes.len().saturating_sub(32)..]);
-    hasher.finish()
 }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::data::hash;
 use super::{Cluster, Ran, S3, scratch, wait_for};
 
 /// Nodes that mirror `source`, which they reach at `url`.
@@ -253,7 +253,7 @@ pub fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
                 fs::read_link(&path).unwrap().to_string_lossy().into_owned()
             } else {
                 let bytes = fs::read(&path).unwrap();
-                format!("{} bytes, hash {:016x}", bytes.len(), hash(&bytes))
+                format!("{} bytes, hash {:016x}", bytes.len(), xxh3_64(&bytes))
             };
             let line = format!(
                 "{:o} {}:{} {} {}.{} {content}",

@@ -34,7 +34,7 @@ fn tree(root: &Path) -> io::Result<BTreeMap<PathBuf, String>> {
                 fs::read_link(entry.path())?.display().to_string()
             } else {
                 let bytes = fs::read(entry.path())?;
-                let hash = crate::support::data::hash(&bytes);
+                let hash = xxhash_rust::xxh3::xxh3_64(&bytes);
                 format!("{} bytes with hash {hash:x}", bytes.len())
             };
             let attr = entry.metadata()?;
