@@ -17,7 +17,7 @@ fn what_was_warmed_up_is_read_without_the_bucket() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("warm", &["--compress", "lz4"]);
     let bucket = cluster.directory.join("bucket/warm");
-    let data = support::data::pattern(6_000_000, 0);
+    let data = support::data::compressible(6_000_000, 0);
     let mount = cluster.mount("warm");
     fs::create_dir_all(mount.join("dir/deep")).unwrap();
     fs::write(mount.join("dir/large"), &data).unwrap();

@@ -14,8 +14,9 @@ use nix::sys::signal::Signal;
 use support::cluster::HELIOFS;
 use support::{Cluster, Mount, Process, Ran, scratch, wait_for};
 
+/// Data that compressed much better would meet the bounds on stored bytes without any compaction.
 fn content(length: usize, seed: u32) -> Vec<u8> {
-    support::data::pattern(length, seed as usize)
+    support::data::compressible(length, seed.into())
 }
 
 fn objects(bucket: &Path) -> Vec<PathBuf> {

@@ -3,8 +3,6 @@
 //! Tests compile without optimization, where an iterator costs several calls for each item. These
 //! functions therefore use `while` loops over slices, or copy whole blocks.
 
-use std::sync::Mutex;
-
 use bytes::Bytes;
 
 /// Bytes that nothing compresses and that repeat nowhere; the same for the same seed.
@@ -27,18 +25,13 @@ pub fn noise(length: usize, seed: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Compressible bytes without a period: one fixed sequence, from position `start` on.
-pub fn pattern(length: usize, start: usize) -> Vec<u8> {
-    static SEQUENCE: Mutex<Vec<u8>> = Mutex::new(Vec::new());
-    let mut sequence = SEQUENCE.lock().unwrap();
-    let (mut at, end) = (sequence.len(), start + length);
-    resize(&mut sequence, at.max(end));
-    let slice = sequence.as_mut_slice();
-    while at < end {
-        slice[at] = ((at as u64 * 2_654_435_761) >> 24) as u8;
-        at += 1;
+/// Bytes that compress by about a quarter: [`noise`] with zeros at the end of every 4 KiB.
+pub fn compressible(length: usize, seed: u64) -> Vec<u8> {
+    let mut bytes = Vec::from(noise(length, seed));
+    for page in bytes.chunks_exact_mut(4096) {
+        page[3072..].copy_from_slice(&[0; 1024]);
     }
-    slice[start..end].to_vec()
+    bytes
 }
 
 /// `period` again and again. It is much cheaper than computing each byte.
