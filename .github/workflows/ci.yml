@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The API check compares the crates with those of the last release.
+          # The version of a package counts the commits since the last tag.
           fetch-depth: 0
           persist-credentials: false
 
