@@ -6,7 +6,7 @@ mod board;
 use std::sync::Arc;
 use std::time::Duration;
 
-use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1::{self, FsError, local_command::Op, log_item::Item, retain::Change};
 use meta_core::{Corruption, query};
 use tokio::sync::watch;
@@ -212,9 +212,16 @@ impl Source {
         })
     }
 
-    /// Tells operators how far a backup is. `None` means that this node no longer writes it.
+    /// Tells operators how far the backup of `epoch` is, for as long as the volume is in that epoch.
+    pub fn publish_in(&self, volume: VolumeId, epoch: Epoch, progress: v1::BackupProgress) {
+        self.board.publish(volume, Some((epoch, progress)));
+    }
+
+    /// As [`Source::publish_in`], for the current epoch. `None` means that this node no longer
+    /// writes the backup.
     pub fn publish(&self, volume: VolumeId, progress: Option<v1::BackupProgress>) {
-        self.board.publish(volume, progress);
+        let epoch = self.node.state.position(volume).map(|head| head.epoch);
+        self.board.publish(volume, epoch.zip(progress));
     }
 
     /// Updates the metric of retained bytes, unless that was done recently.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1;
 use meta_leader::clock::now;
 use parking_lot::Mutex;
@@ -20,7 +20,8 @@ const COUNT_REUSE: u32 = 100;
 /// Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Board {
-    progress: Arc<Mutex<BTreeMap<VolumeId, v1::BackupProgress>>>,
+    /// Each writer's progress, and the epoch that it backs up.
+    progress: Arc<Mutex<BTreeMap<VolumeId, (Epoch, v1::BackupProgress)>>>,
     /// Retained bytes, and until when that count is reused.
     retained: Arc<Mutex<BTreeMap<VolumeId, (u64, Instant)>>>,
     requests: watch::Sender<()>,
@@ -30,7 +31,7 @@ pub(crate) struct Board {
 }
 
 impl Board {
-    pub(crate) fn publish(&self, volume: VolumeId, progress: Option<v1::BackupProgress>) {
+    pub(crate) fn publish(&self, volume: VolumeId, progress: Option<(Epoch, v1::BackupProgress)>) {
         match progress {
             Some(progress) => drop(self.progress.lock().insert(volume, progress)),
             None => {
@@ -40,12 +41,14 @@ impl Board {
         }
     }
 
-    /// The backup of an idle volume is current without writing anything.
+    /// The progress in the volume's current epoch. After a recovery in place, the writer of the
+    /// former epoch runs until it is replaced, and neither its failures nor its uploads count.
     pub(crate) fn progress(&self, state: &State, volume: VolumeId) -> Option<v1::BackupProgress> {
-        let mut progress = self.progress.lock().get(&volume).cloned()?;
+        let (epoch, mut progress) = self.progress.lock().get(&volume).cloned()?;
         let asked = now();
-        let uploaded = progress.uploaded.map(Position::from);
-        if uploaded.is_some() && uploaded == state.position(volume) {
+        let head = state.position(volume).filter(|head| head.epoch == epoch)?;
+        // The backup of an idle volume is current without writing anything.
+        if progress.uploaded.map(Position::from) == Some(head) {
             progress.recovery_point = asked;
         }
         Some(progress)

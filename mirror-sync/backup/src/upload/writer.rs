@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use blockstore::{AgeKey, StoreError};
-use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1::{self, retain::Change};
 use meta_core::query;
 use meta_leader::clock::now;
@@ -32,6 +32,7 @@ pub(super) enum Activity {
 pub(super) struct Progress {
     source: Source,
     volume: VolumeId,
+    epoch: Epoch,
     name: String,
     state: Mutex<(v1::BackupProgress, BTreeMap<Activity, String>)>,
     /// It is set when the backup is first listed.
@@ -46,6 +47,7 @@ impl Progress {
         let progress = Self {
             source: term.source.clone(),
             volume: job.volume,
+            epoch: job.epoch,
             name: job.name.clone(),
             state: Mutex::default(),
             clock: Mutex::default(),
@@ -60,7 +62,8 @@ impl Progress {
         let (progress, problems) = &mut *self.state.lock();
         change(progress);
         progress.problem = problems.values().next().cloned().unwrap_or_default();
-        self.source.publish(self.volume, Some(progress.clone()));
+        self.source
+            .publish_in(self.volume, self.epoch, progress.clone());
     }
 
     pub(super) fn uploaded(&self) -> Option<Position> {
