@@ -60,6 +60,17 @@ fn read_at(file: &File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     file.read_exact_at(&mut bytes, offset).map(|()| bytes)
 }
 
+/// Waits until `file` begins with what another mount has written. Only an open or a lock sees that
+/// at once, and either would hide an invalidation that never arrives.
+fn wait_for_content(file: &File, wanted: &[u8]) {
+    wait_for("the invalidation", SOON, || {
+        match read_at(file, 0, wanted.len()) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
+            found => (found.unwrap() == wanted).then_some(()),
+        }
+    });
+}
+
 fn is_locked(path: &Path) -> bool {
     match File::open(path).unwrap().try_lock() {
         Ok(()) => false,
@@ -174,7 +185,7 @@ fn open_files_listings_and_locks_survive_an_upgrade() {
 
     // The new worker keeps the kernel's caches coherent, also for what the old one has loaded.
     fs::write(other.join("written"), "new").unwrap();
-    assert_eq!(read_at(&written, 0, 3).unwrap(), b"new");
+    wait_for_content(&written, b"new");
     drop((written, removed));
     mount.unmount();
     let url = cluster.volume_url(VOLUME);

@@ -9,7 +9,9 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
-use super::{SOON, VOLUME, cluster, errno, is_locked, read_at, try_upgrade, upgrade};
+use super::{
+    SOON, VOLUME, cluster, errno, is_locked, read_at, try_upgrade, upgrade, wait_for_content,
+};
 use crate::support::cluster::{HELIOFS, run};
 use crate::support::mirror::{catch_up, mirror_of};
 use crate::support::secured::Secured;
@@ -49,7 +51,7 @@ fn a_secured_mount_needs_none_of_its_secrets_again() {
 
     file.write_all(&data).unwrap();
     file.sync_all().unwrap();
-    assert!(read_at(&read, 0, 600_000).unwrap() == data.repeat(2));
+    wait_for_content(&read, &data.repeat(2));
     assert_eq!(errno(File::create(reader.join("new"))), Some(libc::EROFS));
     let mut removed = File::create_new(whole.join("removed")).unwrap();
     removed.write_all(b"x").unwrap();
