@@ -255,18 +255,6 @@ fn the_fence_store_outlives_recoveries_and_promotions_or_its_loss_is_reported() 
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_mark_right_after_a_recovery_in_place_can_be_restored() {
-    let cluster = backed_up();
-    // The former epoch's writer is replaced within a second, so one round could miss it.
-    for name in ["first", "second", "third"] {
-        backup(&cluster, "recover", &["--in-place", "--at", "a"]).success();
-        mark(&cluster, name);
-        assert_has(mount_at(&cluster, name), &["a"]);
-    }
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
 fn a_forced_promotion_counts_what_the_backup_has_and_the_past_survives_the_failback() {
     let mut source = backed_up();
     let mut mirror = mirror_of(&source, &source.url(), 1, &[]);

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
 mod allowance;
+mod backup_status;
 mod cluster;
 mod cluster_latency;
 mod directory_tokens;

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1::admin_client::AdminClient;
+use heliofs_proto::v1::backups_client::BackupsClient;
 use heliofs_proto::v1::changelog_client::ChangelogClient;
 use heliofs_proto::v1::sessions_client::SessionsClient;
 use heliofs_proto::v1::{self, FsError, command::Op, request::Body, response};
 use meta_server::auth::TokenBearer;
+use meta_server::backup::Source;
 use meta_server::metrics::Shown;
 use meta_server::{Node, NodeConfig};
 use tokio::sync::mpsc;
@@ -109,6 +111,16 @@ impl Cluster {
             .await
             .unwrap()
             .into_inner()
+    }
+
+    pub fn backup_source(&self) -> Source {
+        Source::of(&self.node)
+    }
+
+    pub async fn backup_progress(&self) -> Option<v1::BackupProgress> {
+        let mut client = BackupsClient::with_interceptor(self.channel.clone(), self.bearer());
+        let status = client.status(v1::BackupStatusRequest::default()).await;
+        status.unwrap().into_inner().volumes.remove(0).progress
     }
 
     pub async fn follow(
