@@ -11,7 +11,8 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use meta_client::changelog::ChangelogItem;
 use meta_client::{
-    ClientError, Cluster, ClusterOptions, Event, Recalled, Session, SessionOptions, Token, Watcher,
+    ClientError, Cluster, ClusterOptions, Event, HolderNotice, Recalled, Session, SessionOptions,
+    Token, Watcher,
 };
 use meta_server::{Node, NodeConfig};
 use rand::Rng;
@@ -331,6 +332,33 @@ impl Watcher for Keeps {
     fn recalled(&self, recall: Recalled) {
         self.0.lock().unwrap().push(recall);
     }
+}
+
+/// The notice would race with a mount's recovery of staged data, and take the delegations of files
+/// that other mounts have open.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_session_is_not_told_of_a_revocation() {
+    #[derive(Default)]
+    struct Notices(Mutex<Vec<HolderNotice>>);
+
+    impl Watcher for Notices {
+        fn invalidated(&self, _: &v1::Invalidation) {}
+
+        fn forget_all(&self) {}
+
+        fn recalled(&self, _: Recalled) {}
+
+        fn notified(&self, notice: HolderNotice) -> bool {
+            self.0.lock().unwrap().push(notice);
+            true
+        }
+    }
+
+    let nodes = Nodes::start().await;
+    let notices = Arc::new(Notices::default());
+    let session = nodes.session(Some(notices.clone())).await;
+    session.get_attr(Ino::ROOT).await.unwrap();
+    assert_eq!(*notices.0.lock().unwrap(), []);
 }
 
 /// One file that is held up by somebody else holds up nothing else.

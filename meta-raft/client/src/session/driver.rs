@@ -539,7 +539,9 @@ impl Driver {
         let mut state = shared.state.lock();
         state.seen.epoch = epoch;
         let welcome = attached.welcome.clone();
-        let is_revoked = welcome.passed_over > state.welcome.passed_over;
+        // A new session has had no grant, although its `passed_over` begins at the epoch's start.
+        let is_resumed = state.welcome.session != 0;
+        let is_revoked = is_resumed && welcome.passed_over > state.welcome.passed_over;
         let watcher = shared.options.watcher.as_ref();
         state.accepts_unflushed = watcher.is_some_and(|watcher| watcher.accepts_unflushed());
         let passed_over = state.attach(
