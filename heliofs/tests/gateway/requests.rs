@@ -214,7 +214,7 @@ fn errors_have_the_codes_of_s3_and_a_request_id() {
     expect(
         gateway.ask_with("POST", "bucket?delete=", &damaged),
         400,
-        &["BadDigest"],
+        &["BadDigest", "connection: close"],
     );
     expect(gateway.ask("GET", "bucket/file", &[]), 200, &[]);
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::Router;
+use axum::body::HttpBody;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::{CONNECTION, CONTENT_TYPE, EXPECT, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
@@ -111,10 +112,11 @@ async fn observe(
         request.method().to_string(),
         request.uri().path().to_owned(),
     );
-    let awaits_continue = request.headers().contains_key(EXPECT);
+    let has_body = request.headers().contains_key(EXPECT) || !request.body().is_end_stream();
     let mut response = next.run(request).await;
-    // Such a client may not have sent its body, and its next request would be taken for that.
-    if awaits_continue && !response.status().is_success() {
+    // A rejected body may be unread. hyper then closes the connection without saying so, or takes
+    // the next request of a client that waited for `100 Continue` for that body.
+    if has_body && !response.status().is_success() {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(CONNECTION, close);
     }
