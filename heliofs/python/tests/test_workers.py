@@ -92,7 +92,11 @@ def test_inherited_files_fail_in_the_child_and_still_work_in_the_parent(fs, root
 def test_a_worker_ends_its_session(fs, cluster, method):
     url = "helio://" + cluster.format(method)
     finish(start(method, fs.touch, f"{url}/a"))
-    assert "(library)" not in heliofs("status", url, "--json")
+    # The leader closes the stream before the session's end has committed.
+    wait_until(lambda: "(library)" not in heliofs("status", url, "--json"))
+    for log in cluster.directory.glob("*.log"):
+        for line in log.read_text().splitlines():
+            assert not ("unresponsive for too long" in line and f'volume="{method}"' in line)
     assert fs.exists(f"{url}/a")
     assert "(library)" in heliofs("status", url, "--json")
 
