@@ -36,7 +36,7 @@ test-long: ## The soak and scale tests at full length; `make test` runs short ve
 test-kernels: ## The differential workload and the hand-off tests on Debian's Linux 6.1 and 6.12, emulated; KERNELS=6.1, SHORT=1, SEED=N
 	@SEED=$(SEED) scripts/test-kernels $(if $(SHORT),--short) $(KERNELS)
 
-test-kubernetes: ## The Helm chart and the CSI driver on a real single-node Kubernetes, as root; HELIOFS=PROGRAM: one that is built
+test-kubernetes: ## The Helm chart and the CSI driver on a real single-node Kubernetes, as root; IPV6=1: with only IPv6; HELIOFS=PROGRAM: one that is built
 	@scripts/test-kubernetes
 
 docs: ## Regenerate the pages in docs/reference
