@@ -6,6 +6,9 @@ metadata:
   {{- include "heliofs.metadata" $gateway | nindent 2 }}
 spec:
   type: {{ .Values.gateway.serviceType }}
+  {{- if .Values.ipv6 }}
+  ipFamilyPolicy: PreferDualStack
+  {{- end }}
   selector:
     {{- include "heliofs.selector" $gateway | nindent 4 }}
   ports: [{name: s3, port: 9000}]
