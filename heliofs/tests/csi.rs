@@ -2,5 +2,6 @@
 
 mod controller;
 mod driver;
+mod full_node;
 mod mirror;
 mod node;

@@ -258,36 +258,39 @@ impl Controller {
     }
 }
 
-/// A node plugin and its mounter, which has the memory for three mounts.
+/// A node plugin and its mounter.
 pub(super) struct Node {
     pub(super) plugin: Service,
     pub(super) mounter: Service,
     pub(super) metrics: Monitor,
+    mounts: u64,
     scratch: tempfile::TempDir,
 }
 
 impl Node {
     pub(super) fn start() -> Self {
+        Self::with_memory_for(3)
+    }
+
+    pub(super) fn with_memory_for(mounts: u64) -> Self {
         let scratch = scratch();
         fs::create_dir(scratch.path().join("pods")).unwrap();
         let metrics = Monitor::on_free_port();
         Self {
-            mounter: Self::start_mounter(scratch.path(), &metrics),
+            mounter: Self::start_mounter(scratch.path(), &metrics, mounts),
             metrics,
+            mounts,
             plugin: Self::start_plugin(scratch.path(), Path::new(HELIOFS)),
             scratch,
         }
     }
 
-    fn start_mounter(root: &Path, metrics: &Monitor) -> Service {
+    fn start_mounter(root: &Path, metrics: &Monitor, mounts: u64) -> Service {
+        // A mount counts as twice its buffer plus 100 MiB.
+        let limit = format!("--memory-limit={}M", mounts * 164);
         let directories =
             ["state", "secrets", "cache"].map(|it| format!("--{it}-dir={}/{it}", root.display()));
-        let mut arguments = vec![
-            "mounter",
-            "-vv",
-            "--memory-limit=500M",
-            "--idle-cache-size=3M",
-        ];
+        let mut arguments = vec!["mounter", "-vv", &limit, "--idle-cache-size=3M"];
         arguments.extend(metrics.flags());
         arguments.extend(directories.iter().map(String::as_str));
         let socket = root.join("state/mounter.sock");
@@ -324,7 +327,7 @@ impl Node {
 
     pub(super) fn restart_mounter(&mut self) {
         self.mounter.stop();
-        self.mounter = Self::start_mounter(self.scratch.path(), &self.metrics);
+        self.mounter = Self::start_mounter(self.scratch.path(), &self.metrics, self.mounts);
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
