@@ -293,7 +293,7 @@ fn access_log(path: &Path) -> Outcome<Log> {
         let line = json!({
             "time": units::show_time(now()),
             "id": line.id,
-            "client": line.client.ip(),
+            "client": line.client.ip().to_canonical(),
             "key": line.key,
             "method": line.method,
             "path": line.path,

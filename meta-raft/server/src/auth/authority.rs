@@ -197,8 +197,10 @@ impl Authority {
             return Err(Refusal::Known(format!("the token `{name}` has expired")));
         }
         if !is_from(&token.networks, from) {
-            let from =
-                from.map_or_else(|| "an unknown address".to_owned(), |from| from.to_string());
+            let from = from.map_or_else(
+                || "an unknown address".to_owned(),
+                |from| from.to_canonical().to_string(),
+            );
             let why = format!("the token `{name}` is not valid for calls from {from}");
             return Err(Refusal::Known(why));
         }

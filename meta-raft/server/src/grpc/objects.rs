@@ -124,7 +124,11 @@ fn network(text: &str) -> Result<String, Status> {
             "`{text}` is not a network: write it as 10.1.0.0/16 or fd00::/8"
         ))
     })?;
-    Ok(network.trunc().to_string())
+    let network = network.trunc();
+    // Clients are compared by their canonical addresses, so a mapped network would match nobody.
+    let address = network.addr().to_canonical();
+    let mapping_bits = if address == network.addr() { 0 } else { 96 };
+    Ok(format!("{address}/{}", network.prefix_len() - mapping_bits))
 }
 
 impl AdminService {
@@ -550,6 +554,9 @@ mod tests {
         assert_eq!(network("10.1.2.3/16").unwrap(), "10.1.0.0/16");
         assert_eq!(network("10.1.2.3").unwrap(), "10.1.2.3/32");
         assert_eq!(network("fd00::1").unwrap(), "fd00::1/128");
+        assert_eq!(network("::ffff:10.1.2.3").unwrap(), "10.1.2.3/32");
+        assert_eq!(network("::ffff:10.1.2.3/96").unwrap(), "0.0.0.0/0");
+        assert_eq!(network("::ffff:10.1.2.3/95").unwrap(), "::fffe:0:0/95");
         assert!(network("10.1").is_err());
     }
 
