@@ -198,7 +198,7 @@ fn parse_node(node: &str) -> Outcome<Vec<String>> {
     match names.iter().find(|name| !is_host(name)) {
         Some(name) => Err(
             Failure::usage(format!("`{name}` is not a host name or address"))
-                .hint("separate a node's names with commas and omit ports: a.example,10.0.0.1"),
+                .hint("separate a node's names with commas, and omit ports and brackets: a.example,10.0.0.1,fd00::1"),
         ),
         None => Ok(names),
     }

@@ -171,12 +171,18 @@ impl Options {
             Some(address) => Some(meta_client::url::parse_peer(&address)?),
             None => None,
         };
+        let address = advertise.clone().unwrap_or_else(|| listen.to_string());
+        if address
+            .parse()
+            .is_ok_and(|it: SocketAddr| it.ip().is_unspecified())
+        {
+            tracing::warn!(
+                "other hosts cannot reach this node at {address}; set --advertise to its name or address"
+            );
+        }
         let (peers, id) = match id {
             Some(id) => (Vec::new(), id.into()),
-            None => {
-                let address = advertise.clone().unwrap_or_else(|| listen.to_string());
-                peers::resolve(&self.peers, &address, &data_dir)?
-            }
+            None => peers::resolve(&self.peers, &address, &data_dir)?,
         };
         let mut config = NodeConfig::new(id, data_dir, connect::secret_of(&token));
         (config.listen, config.advertise) = (listen, advertise);

@@ -122,6 +122,10 @@ fn a_file_with_a_fault_anywhere_changes_nothing() {
             "line 6, `addresses`: `10.0.0.1` is not in the form HOST:PORT",
         ),
         (
+            "proxy-groups:\n- code: near\n  addresses:\n  - fd00::1\n",
+            "line 6, `addresses`: `fd00::1` is not a host name or address",
+        ),
+        (
             "volume-proxy-groups:\n- volume: photos\n  proxy-group: near\n",
             "line 4, `volume`: there is no volume `photos`",
         ),

@@ -110,6 +110,23 @@ fn a_node_moves_only_to_where_it_answers() {
     }
 }
 
+#[test]
+fn a_node_warns_if_it_would_advertise_a_wildcard_address() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    let directory = format!("--data-dir={}/other", cluster.directory.display());
+    // The list of peers is rejected before the node listens.
+    let warns = |flags: &[&str]| {
+        let ran = cluster.run(&[&["meta", &directory, "--peers=127.0.0.9"], flags].concat());
+        assert!(ran.err.contains("--peers does not list"), "{}", ran.err);
+        ran.err.contains("other hosts cannot reach this node")
+    };
+    assert!(warns(&["--listen=0.0.0.0:7870"]));
+    assert!(warns(&["--listen=[::]:7870"]));
+    assert!(warns(&["--advertise=[::]"]));
+    assert!(!warns(&["--listen=[::]:7870", "--advertise=[::1]"]));
+    assert!(!warns(&["--listen=[::1]:7870"]));
+}
+
 fn node(directory: &Path, id: usize, port: u16, flags: &[&str]) -> Process {
     let log = directory.join(format!("{id}.log"));
     let process = Process::start(&format!("node {id}"), &log, Path::new(HELIOFS), |command| {

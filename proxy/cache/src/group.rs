@@ -224,6 +224,9 @@ impl Group {
         let members = names.into_iter().map(|name| {
             let known = before.iter().find(|member| member.name == name);
             known.cloned().unwrap_or_else(|| {
+                if let Err(error) = meta_client::url::parse_peer(&name.address) {
+                    tracing::warn!(%error, "a proxy has an invalid address");
+                }
                 // With more than 64 members some share one, and are suspected together.
                 let free = (!bits).trailing_zeros() % 64;
                 bits |= 1 << free;

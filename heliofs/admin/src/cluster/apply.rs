@@ -251,7 +251,7 @@ impl Check<'_> {
         }
         for it in &file.proxy_groups {
             let addresses =
-                self.addresses(it, "a group without proxies", str::parse::<MemberName>)?;
+                self.addresses(it, "a group without proxies", MemberName::parse_strict)?;
             let region = self.named(Kind::Region, &it.region, "region")?;
             let is = Is::ProxyGroup(v1::ProxyGroup { region, addresses });
             self.add(Kind::ProxyGroup, &it.code, &it.name, is)?;

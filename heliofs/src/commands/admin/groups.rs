@@ -75,7 +75,7 @@ pub(crate) struct ProxyGroup {
     code: String,
     /// The proxies' addresses, as HOST:PORT separated by commas. HOST:PORT=2 gives a proxy twice the
     /// share of the others.
-    #[arg(long, value_delimiter = ',', required = true, value_name = "ADDR")]
+    #[arg(long, value_delimiter = ',', required = true, value_name = "ADDR", value_parser = MemberName::parse_strict)]
     addresses: Vec<MemberName>,
     /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
@@ -95,7 +95,7 @@ pub(crate) struct UpdateProxyGroup {
     /// The group.
     code: String,
     /// The new addresses of all its proxies. Mounts apply the change within 30 seconds.
-    #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+    #[arg(long, value_delimiter = ',', value_name = "ADDR", value_parser = MemberName::parse_strict)]
     addresses: Vec<MemberName>,
     /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]

@@ -4,6 +4,7 @@
 use std::str::FromStr;
 
 use heliofs_proto::ids::SegmentId;
+use meta_client::url::parse_peer;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A member of a group as it is typed: `HOST:PORT`, or `HOST:PORT=WEIGHT` for one that takes more or less than the others.
@@ -13,6 +14,16 @@ pub struct MemberName {
     pub address: String,
     /// Its share beside those of the others; above 0.
     pub weight: f64,
+}
+
+impl MemberName {
+    /// Parses a member that is to be stored in a group, and rejects an address that no client could
+    /// connect to. [`FromStr`] accepts those, because an upgrade parses a running mount's options again.
+    pub fn parse_strict(text: &str) -> Result<Self, String> {
+        let member: Self = text.parse()?;
+        parse_peer(&member.address).map_err(|error| error.to_string())?;
+        Ok(member)
+    }
 }
 
 impl FromStr for MemberName {
@@ -131,6 +142,16 @@ mod tests {
             let own = owners.iter().filter(|owner| **owner == member.address);
             let share = own.count() as f64 / RANGES as f64;
             assert!((share - member.weight / 4.0).abs() < 0.03, "{share}");
+        }
+    }
+
+    #[test]
+    fn only_strict_parsing_rejects_an_ipv6_address_without_brackets() {
+        assert!(MemberName::parse_strict("[fd00::1]:7880=2").is_ok());
+        for text in ["fd00::1", "::1:7880", "[::1:7880"] {
+            assert!(text.parse::<MemberName>().is_ok(), "{text}");
+            let error = MemberName::parse_strict(text).unwrap_err();
+            assert!(error.contains("in brackets"), "{error}");
         }
     }
 

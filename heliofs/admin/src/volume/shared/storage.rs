@@ -146,7 +146,8 @@ pub(crate) fn reject_mistyped_url(path: &str) -> Result<()> {
         Some((_, port)) => port.parse::<u16>().is_ok_and(|port| port >= 80),
         None => false,
     };
-    if is_url {
+    let is_ipv6 = |host: &str| host.starts_with('[') && meta_client::url::parse_peer(host).is_ok();
+    if is_url || first.split(',').any(is_ipv6) {
         let why = format!("the address that begins with `{first}/` is an incomplete URL");
         return Err(Error::usage(why)
             .hint("begin a URL with its scheme and `://`, or a directory of that name with `./`"));
@@ -210,10 +211,22 @@ mod tests {
 
     #[test]
     fn an_incomplete_url_is_not_a_directory() {
-        for address in ["http:/host/data", "s3:/data", "host:9000/data"] {
+        for address in [
+            "http:/host/data",
+            "s3:/data",
+            "host:9000/data",
+            "[::1]/data",
+            "[::1],[::2]/data",
+        ] {
             assert!(place("file", address).is_err(), "{address}");
         }
-        for address in ["data", "./host:9000/data", "12:30/data", "file:///data"] {
+        for address in [
+            "data",
+            "./host:9000/data",
+            "12:30/data",
+            "[old]/data",
+            "file:///data",
+        ] {
             assert!(place("file", address).is_ok(), "{address}");
         }
     }
