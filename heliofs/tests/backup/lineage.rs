@@ -361,6 +361,22 @@ fn a_bucket_that_the_backup_has_left_restores_no_token_and_no_later_moment() {
 }
 
 #[test]
+fn a_token_that_was_revoked_before_the_backup_began_does_not_return_with_an_old_disk() {
+    let mut cluster = one_node();
+    cluster.format_file(VOLUME, &[]);
+    let [kept, revoked] = ["kept", "revoked"].map(|it| token(&cluster, it, &[VOLUME]));
+    forget(&mut cluster, |cluster| {
+        cluster.admin("delete token revoked").success();
+        backup(cluster, "create", &[]).success();
+        mark(cluster, "first")
+    });
+    cluster.start_node(0);
+    wait_read_only(&cluster, "behind");
+    assert!(accepts(&cluster, &kept));
+    assert!(!accepts(&cluster, &revoked));
+}
+
+#[test]
 fn a_token_outlives_a_start_of_a_disk_that_is_older_than_it() {
     let mut cluster = one_node();
     cluster.format_file(VOLUME, &[BACKUP]);

@@ -25,10 +25,12 @@ use std::time::Duration;
 use heliofs_proto::ids::{Epoch, VolumeId};
 use heliofs_proto::v1::{self, StorageConfig, retain::Change};
 use meta_server::backup::Source;
+use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::revocations::Revoked;
 use self::turns::Turns;
 use self::writer::Writer;
 use crate::archive::Archive;
@@ -61,6 +63,8 @@ pub fn run_checking(
     cancel: CancellationToken,
 ) -> impl Future<Output = ()> + Send {
     let mut starting = Some(Arc::new(source.delay_sessions()));
+    let revoked = Arc::new(Mutex::new(Revoked::new(source.node().state.objects())));
+    let collecting = revocations::collect(Arc::clone(&revoked));
     let terms = async move {
         drill::remove_leftovers(&source).await;
         loop {
@@ -74,12 +78,13 @@ pub fn run_checking(
             };
             tokio::select! {
                 () = source.deposed(number) => {}
-                never = supervise(&source, number, check_every, starting.take()) => match never {},
+                never = supervise(&source, number, check_every, &revoked, starting.take()) => match never {},
             }
         }
     };
     Box::pin(async move {
-        cancel.run_until_cancelled(terms).await;
+        let both = futures::future::join(terms, collecting);
+        cancel.run_until_cancelled(both).await;
     })
 }
 
@@ -175,6 +180,7 @@ struct Term {
     drills: Arc<Turns>,
     /// After a promotion, every volume needs a checkpoint. Each takes a core and some buffers.
     checkpoints: Arc<Turns>,
+    revoked: Arc<Mutex<Revoked>>,
 }
 
 /// A running job. Dropping it stops the task and withdraws its status.
@@ -209,6 +215,7 @@ async fn supervise(
     source: &Source,
     number: u64,
     check_every: Duration,
+    revoked: &Arc<Mutex<Revoked>>,
     mut starting: Option<Arc<DropGuard>>,
 ) -> Infallible {
     let term = Term {
@@ -217,6 +224,7 @@ async fn supervise(
         check_every,
         drills: Arc::new(Turns::new(1)),
         checkpoints: Arc::new(Turns::new(2)),
+        revoked: Arc::clone(revoked),
     };
     let mut requests = source.requests();
     let mut running: HashMap<VolumeId, Running> = HashMap::new();

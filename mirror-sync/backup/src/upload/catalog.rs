@@ -102,7 +102,7 @@ pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
         nodes: catalog.nodes.clone(),
         cluster_id: node.state.cluster_id().unwrap_or_default().0,
         time: now(),
-        revoked: writer.progress.revoked.lock().update(&objects),
+        revoked: writer.term.revoked.lock().update().to_vec(),
     };
     let mut admins: Vec<_> = objects.all().filter_map(admin_hash).collect();
     admins.retain(|hash| *hash != own);

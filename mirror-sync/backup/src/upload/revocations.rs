@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use heliofs_proto::v1::{AdminObject, admin_object::Is};
 use meta_server::store::objects::Objects;
+use parking_lot::Mutex;
+use tokio::sync::watch::Receiver;
 
 use super::Term;
 use crate::archive::Archive;
@@ -18,8 +20,10 @@ use crate::index::Index;
 /// This keeps a catalog at a few hundred KiB.
 const REVOKED_MAX: usize = 1000;
 
-/// The revocations for the next catalog.
+/// The revocations for the next catalogs. Every node collects them from its start, because a token
+/// may be revoked while no backup is being written, such as right before or after an election.
 pub(super) struct Revoked {
+    objects: Receiver<Arc<Objects>>,
     /// The cluster's objects at the last update.
     seen: Arc<Objects>,
     /// The oldest revocation first.
@@ -27,9 +31,10 @@ pub(super) struct Revoked {
 }
 
 impl Revoked {
-    pub(super) fn new(term: &Term) -> Self {
-        let seen = term.source.node().state.objects().borrow().clone();
+    pub(super) fn new(objects: Receiver<Arc<Objects>>) -> Self {
+        let seen = objects.borrow().clone();
         Self {
+            objects,
             seen,
             tokens: Vec::new(),
         }
@@ -42,15 +47,24 @@ impl Revoked {
             .drain(..self.tokens.len().saturating_sub(REVOKED_MAX));
     }
 
-    /// Adds the tokens that are missing from `objects` since the last update, and returns all.
-    pub(super) fn update(&mut self, objects: &Arc<Objects>) -> Vec<AdminObject> {
-        let before = std::mem::replace(&mut self.seen, Arc::clone(objects));
+    /// Adds the tokens that have disappeared since the last update, and returns all.
+    pub(super) fn update(&mut self) -> &[AdminObject] {
+        let objects = self.objects.borrow().clone();
+        let before = std::mem::replace(&mut self.seen, Arc::clone(&objects));
         let left: std::collections::HashSet<_> = objects.all().filter_map(hash).collect();
         let gone = before
             .all()
             .filter(|it| hash(it).is_some_and(|it| !left.contains(it)));
         self.extend(gone.cloned().collect());
-        self.tokens.clone()
+        &self.tokens
+    }
+}
+
+/// Keeps `revoked` up to date for as long as the node has a state.
+pub(super) async fn collect(revoked: Arc<Mutex<Revoked>>) {
+    let mut objects = revoked.lock().objects.clone();
+    while objects.changed().await.is_ok() {
+        revoked.lock().update();
     }
 }
 

@@ -37,7 +37,6 @@ pub(super) struct Progress {
     state: Mutex<(v1::BackupProgress, BTreeMap<Activity, String>)>,
     /// It is set when the backup is first listed.
     pub(super) clock: Mutex<Option<SteadyClock>>,
-    pub(super) revoked: Mutex<revocations::Revoked>,
     /// Whether the log already says that the bucket rejects deletions.
     has_warned: AtomicBool,
 }
@@ -51,7 +50,6 @@ impl Progress {
             name: job.name.clone(),
             state: Mutex::default(),
             clock: Mutex::default(),
-            revoked: Mutex::new(revocations::Revoked::new(term)),
             has_warned: AtomicBool::new(false),
         };
         progress.update(|it| it.started = now());
@@ -147,7 +145,7 @@ impl<'a> Writer<'a> {
         let index = archive.list().await?;
         // The catalog of a newer state must not be replaced.
         let revoked = revocations::repeat(term, &archive, &index).await?;
-        progress.revoked.lock().extend(revoked);
+        term.revoked.lock().extend(revoked);
         term.expect_current(job, &archive, &index).await?;
         let version = index.catalogs().next_back().unwrap_or_default();
         // This leader's own clock may be the wrong one.
