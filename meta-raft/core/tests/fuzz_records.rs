@@ -1,8 +1,6 @@
 //! Decoding of whatever bytes as records: no panic, and what is taken for a record reads back as itself. `make fuzz` runs a
 //! million rounds; `FUZZ_ITERATIONS` says how many otherwise.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
 use bytes::Bytes;
 use heliofs_proto::ids::{Epoch, Ino, MountId, Position, SegmentId, SessionId, UnixNanos};
 use heliofs_proto::v1::{FileKind, VolumeSettings};

@@ -10,7 +10,7 @@ use heliofs_proto::ids::{Ino, SessionId, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, FileKind, QuotaKind, change::Op as Change, command::Op, set_time};
 use meta_core::{Applied, Stamp, Sums, apply, invariants, query};
 
-use crate::show;
+use crate::golden::show;
 
 const VOLUME: VolumeId = VolumeId(1);
 const CLUSTER: u64 = 7 << 32;

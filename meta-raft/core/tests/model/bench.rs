@@ -7,7 +7,7 @@ use heliofs_proto::v1::{self, Caller, Command, FileKind, command::Op};
 use meta_core::keys::Tag;
 use meta_core::{Applied, query};
 
-use crate::world::{VOLUME, World};
+use crate::model::world::{VOLUME, World};
 
 pub(crate) struct Bench {
     pub(crate) world: World,

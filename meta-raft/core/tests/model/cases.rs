@@ -7,9 +7,9 @@ use heliofs_proto::v1::{self, command::Op};
 use meta_core::keys::Tag;
 use meta_core::query;
 
-use crate::bench::{Bench, changed, commit, extent, file_commit, inline};
-use crate::check::{check, has_segment, inode};
-use crate::world::{Byte, VOLUME};
+use crate::model::bench::{Bench, changed, commit, extent, file_commit, inline};
+use crate::model::check::{check, has_segment, inode};
+use crate::model::world::{Byte, VOLUME};
 
 #[test]
 fn an_overwrite_in_the_middle_splits_an_extent_in_three() {
@@ -327,7 +327,7 @@ fn hundreds_of_thousands_of_extents_are_reaped_in_bounded_steps() {
     bench.shred(ino, 1000, 200_000);
     let refused = bench
         .world
-        .apply(crate::world::system(Op::Reap(v1::Reap { ino })));
+        .apply(crate::model::world::system(Op::Reap(v1::Reap { ino })));
     assert_eq!(refused.reply.error(), FsError::Invalid);
     assert!(bench.unlink("f").reply.orphaned);
     let mut freed = 0;

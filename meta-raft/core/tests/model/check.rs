@@ -9,7 +9,7 @@ use meta_core::records::{
 };
 use meta_core::{Sums, invariants, query};
 
-use crate::world::{Records, VOLUME, World};
+use crate::model::world::{Records, VOLUME, World};
 
 fn all<R: Record>(records: &Records, tag: Tag) -> impl Iterator<Item = (u64, Option<u64>, R)> {
     let (from, to) = keys::tag_range(VOLUME, tag);

@@ -12,10 +12,10 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-use crate::check::{check, inode};
-use crate::reference::{Node, ROOT, Reference};
-use crate::script::{Step, Writer, quota_steps, small_data_steps, steps};
-use crate::world::{Byte, Records, VOLUME, World, write_changes};
+use crate::model::check::{check, inode};
+use crate::model::reference::{Node, ROOT, Reference};
+use crate::model::script::{Step, Writer, quota_steps, small_data_steps, steps};
+use crate::model::world::{Byte, Records, VOLUME, World, write_changes};
 
 /// Applies a command to both and compares what they say.
 fn compare(world: &mut World, reference: &mut Reference, command: Command) -> Applied {
@@ -256,7 +256,11 @@ fn finish_walks(world: &mut World, reference: &mut Reference) {
         let walks = query::quota_walks(&world.records, VOLUME).unwrap();
         let Some(walk) = walks.first() else { break };
         let step = v1::QuotaStep { directory: walk.0 };
-        compare(world, reference, crate::world::system(Op::QuotaStep(step)));
+        compare(
+            world,
+            reference,
+            crate::model::world::system(Op::QuotaStep(step)),
+        );
     }
     for (ino, node) in &reference.nodes {
         if node.is_directory() && node.nlink > 0 && *ino != ROOT {
@@ -278,7 +282,7 @@ fn finish_walks(world: &mut World, reference: &mut Reference) {
 /// Removes and frees whatever has no name or no reader any more; then nothing may be left over.
 fn quiesce(world: &mut World, reference: &mut Reference) {
     let run = |world: &mut World, reference: &mut Reference, op| {
-        compare(world, reference, crate::world::system(op))
+        compare(world, reference, crate::model::world::system(op))
             .reply
             .done
     };
@@ -305,7 +309,7 @@ fn quiesce(world: &mut World, reference: &mut Reference) {
             let removed = compare(
                 world,
                 reference,
-                crate::world::system(Op::QuotaRemove(remove)),
+                crate::model::world::system(Op::QuotaRemove(remove)),
             );
             assert_eq!(removed.reply.error(), FsError::None);
             finish_walks(world, reference);

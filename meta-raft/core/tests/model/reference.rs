@@ -8,7 +8,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::limits::{FILE_BYTES_MAX, NAME_BYTES_MAX, SEGMENTS_PER_BLOCK};
 use heliofs_proto::v1::{self, Command, FileKind, Reply, change::Op as Change, command::Op};
 
-use crate::world::Byte;
+use crate::model::world::Byte;
 
 pub(crate) const ROOT: u64 = 1;
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";

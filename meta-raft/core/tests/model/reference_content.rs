@@ -7,8 +7,8 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::limits::SEGMENTS_PER_BLOCK;
 use heliofs_proto::v1::{self, FileKind, Reply};
 
-use crate::reference::{Node, Reference};
-use crate::world::Byte;
+use crate::model::reference::{Node, Reference};
+use crate::model::world::Byte;
 
 fn regular(node: &Node) -> Result<(), FsError> {
     match node.kind {

@@ -10,8 +10,8 @@ use heliofs_proto::v1::{
 };
 use proptest::prelude::*;
 
-use crate::reference::{CAPABILITY, Reference};
-use crate::world::{Byte, VOLUME, system};
+use crate::model::reference::{CAPABILITY, Reference};
+use crate::model::world::{Byte, VOLUME, system};
 
 /// Picks among what exists.
 type Pick = u16;

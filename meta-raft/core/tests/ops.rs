@@ -1,7 +1,5 @@
 //! Commands whose point is in numbers or in chance, which scripts show badly: bounds, large trees, random histories.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod bounds;
 mod bulk;
 mod enclosure;

@@ -6,8 +6,6 @@
 //! - `script`: random commands, made to hit what exists
 //! - `random`: the properties; `cases`: single situations, on a `bench`
 
-#![allow(clippy::unwrap_used, reason = "a test panics where it fails")]
-
 mod bench;
 mod cases;
 mod check;

@@ -5,8 +5,6 @@
 //!
 //! `script.rs` has the words that commands are made of, `show.rs` what results look like.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod script;
 mod show;
 
@@ -107,7 +105,7 @@ fn snapshots_do_what_their_script_says() {
 
 #[test]
 fn every_script_is_run() {
-    let source = include_str!("main.rs");
+    let source = include_str!("golden.rs");
     for entry in std::fs::read_dir(Path::new(GOLDEN)).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         assert!(
