@@ -1,73 +1,15 @@
-//! The heliofs command: one binary for metadata nodes, mounts and operators.
+//! The heliofs program: its allocator, and a call of the commands in `cli/`.
 //!
-//! - [`cli`]: what can be typed, and which command runs; [`commands`]: one file per command, imported by [`cli`] only
-//! - [`target`]: how to reach a volume, a node, a bucket or a path; [`volume`]: flags that several commands share
-//! - [`service`]: background, signals, logs, metrics, fstab; a node or a mount in this process
-//! - [`show`]: tables, units, progress, failures
-//! - [`directories`]: where a user's files lie by default
+//! This crate's optimization level governs link-time optimization of the whole program. The
+//! commands are a crate of their own, so that they can be optimized less.
 
-mod cli;
-mod commands;
-mod directories;
-#[cfg(test)]
-mod reference;
-mod service;
-mod show;
-mod target;
-mod volume;
+mod allocator;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-
-use crate::cli::Cli;
-use crate::service::{allocator, background, fstab};
-use crate::show::failure::{Failure, Report};
-use crate::target::known_nodes;
-
-/// A node has a file open per table of its state, a mount one per upload and cached file: more than the 1,024 that most shells allow.
-fn raise_open_files() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
-    if let Err(error) = raised {
-        eprintln!("heliofs: cannot raise the limit on open files: {error}");
-    }
-}
-
 fn main() -> ExitCode {
-    raise_open_files();
     if let Err(error) = allocator::configure_first_arena() {
         eprintln!("heliofs: cannot configure the allocator: {error}");
     }
-    let arguments = match fstab::translate(std::env::args_os()) {
-        Ok(Some(arguments)) => arguments,
-        Ok(None) => return ExitCode::SUCCESS,
-        Err(failure) => return failure.report(false),
-    };
-    let json = arguments.iter().any(|argument| argument == "--json");
-    let cli = match Cli::try_parse_from(arguments) {
-        Ok(cli) => cli,
-        // For programs it is an object on one line, like every other error.
-        Err(error) if json && error.use_stderr() => {
-            let text = error.render().to_string();
-            let first = text.lines().next().unwrap_or_default();
-            return Failure::usage(first.trim_start_matches("error: "))
-                .hint("run the command with --help to see its options")
-                .report(true);
-        }
-        Err(error) => error.exit(),
-    };
-    let json = cli.json;
-    let done = cli::run(cli);
-    known_nodes::save();
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        // The parent prints it.
-        Err(failure) if background::is_child() => {
-            background::failed(&failure);
-            failure.exit_code()
-        }
-        Err(failure) => failure.report(json),
-    }
+    heliofs::run()
 }

@@ -98,7 +98,7 @@ impl Drop for SetAtEnd<'_> {
     }
 }
 
-/// The size of a soak or scale test: `short` in `make test`, and `long` in `make test-long`.
+/// The size of a soak or scale test: `short` in `make test-all`, and `long` in `make test-long`.
 pub fn short_or_long<T>(short: T, long: T) -> T {
     match std::env::var_os("HELIOFS_LONG") {
         Some(_) => long,

@@ -21,6 +21,8 @@ pub mod planted;
 #[doc(hidden)]
 pub mod process;
 mod retention;
+#[doc(hidden)]
+pub mod task;
 
 /// Messages and services of wire version 1, generated from the `.proto` files; their comments are the documentation.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]

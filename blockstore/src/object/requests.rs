@@ -114,13 +114,15 @@ impl Requests {
         operation: &'static str,
         key: String,
         bytes: u64,
-        attempt: impl FnMut() -> F + Send + 'a,
+        mut attempt: impl FnMut() -> F + Send + 'a,
     ) -> Pending<'a, T>
     where
         T: Send + 'a,
         F: Future<Output = Result<T, StoreError>> + Send + 'a,
     {
         Box::pin(async move {
+            // Requests with the same result share one copy of the retry loop.
+            let attempt: &mut (dyn FnMut() -> Pending<'a, T> + Send) = &mut || boxed(attempt());
             self.patience
                 .attempts(&self.metrics, operation, &key, bytes, attempt)
                 .await

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use futures::future::poll_immediate;
+use futures::future::{BoxFuture, poll_immediate};
 use heliofs_vfs::adapter::cancel;
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::Fs;
@@ -44,9 +44,12 @@ fn may_follow_lookup(op: Op) -> bool {
 impl Adapter {
     /// Runs an operation: here as far as it gets, then on the runtime.
     pub(super) fn run(&self, operation: impl Future<Output = ()> + Send + 'static) {
+        self.run_boxed(Box::pin(operation));
+    }
+
+    fn run_boxed(&self, mut operation: BoxFuture<'static, ()>) {
         let runtime = self.fs.runtime();
         let entered = runtime.enter();
-        let mut operation = Box::pin(operation);
         let mut context = Context::from_waker(Waker::noop());
         if operation.as_mut().poll(&mut context).is_pending() {
             // Its wakers are registered anew when it is polled there.

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_vfs::shutdown::{Shutdown, Unstored};
 use tokio_util::sync::CancellationToken;
 
@@ -80,7 +81,7 @@ impl Mounted {
 
     fn cancel_in(&self, within: Duration, token: &CancellationToken) {
         let token = token.clone();
-        self.fs.runtime().spawn(async move {
+        self.fs.runtime().spawn_boxed(async move {
             tokio::time::sleep(within).await;
             token.cancel();
         });

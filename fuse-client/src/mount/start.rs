@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 
 use blockstore::SegmentStore;
 use futures::future::BoxFuture;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_vfs::coherence::Coherence;
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::handoff::{Recovery, Snapshot};
@@ -230,7 +231,7 @@ impl Connected {
             orders.clone(),
         );
         fs.runtime()
-            .spawn(async move { sender.send_replace(Some(end.await)) });
+            .spawn_boxed(async move { sender.send_replace(Some(end.await)) });
         Ok(Mounted {
             fs,
             connection: self.connection,

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use heliofs_proto::ids::{Ino, Position, VolumeId};
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session, Watcher};
 use tokio::sync::mpsc::Sender;
@@ -72,7 +74,7 @@ impl Context {
             is_uncached: AtomicBool::new(false),
             lines,
         });
-        runtime.spawn(cx.clone().run_lines(written));
+        runtime.spawn_boxed(cx.clone().run_lines(written));
         cx
     }
 
@@ -82,6 +84,7 @@ impl Context {
 
     /// Runs `task` in the background, until it ends or the mount does.
     pub(crate) fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task: BoxFuture<'static, ()> = Box::pin(task);
         self.runtime
             .spawn(self.stop.clone().run_until_cancelled_owned(task));
     }

@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use heliofs_proto::task::SpawnBoxed;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -181,7 +182,7 @@ async fn store(
     while !enough.is_cancelled() {
         let storing = fs.clone();
         // A task of its own, since an attempt must not be broken off.
-        let attempt = fs.runtime().spawn(async move {
+        let attempt = fs.runtime().spawn_boxed(async move {
             let settled = storing.settled_all(None).await.is_ok();
             (settled, storing.flush_all().await)
         });

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::task::SpawnBoxed;
 use meta_client::{Event, Session};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
@@ -65,9 +66,9 @@ impl Upkeep {
             has_resumed: AtomicBool::new(false),
         });
         let (runtime, options) = (&cx.runtime, &cx.options);
-        runtime.spawn(upkeep.clone().run_events());
-        runtime.spawn(upkeep.clone().run_abandoned(unnamed));
-        runtime.spawn(upkeep.clone().run_calls());
+        runtime.spawn_boxed(upkeep.clone().run_events());
+        runtime.spawn_boxed(upkeep.clone().run_abandoned(unnamed));
+        runtime.spawn_boxed(upkeep.clone().run_calls());
         cx.spawn_until_stop(upkeep.clone().run_activity());
         cx.spawn_until_stop(upkeep.clone().run_revalidation());
         let coherence = cx.coherence.clone();
@@ -76,19 +77,19 @@ impl Upkeep {
         // It may get that bucket later.
         let has_replica = data.store().second_bucket().is_some() || cx.session().welcome().mirror;
         if options.delete_segments && (!options.read_only || has_replica) {
-            runtime.spawn(upkeep.clone().run_deletions());
+            runtime.spawn_boxed(upkeep.clone().run_deletions());
         }
         if options.read_only {
             return upkeep;
         }
         let files = data.clone();
-        runtime.spawn(outbox.clone().run_ahead(move |fate| match fate {
+        runtime.spawn_boxed(outbox.clone().run_ahead(move |fate| match fate {
             Fate::Orphaned(ino) => files.orphaned(ino),
             Fate::Committed(op, at) => files.queued_commit_applied(op, at),
             Fate::Trashed(ino) => files.trashed(ino),
             Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
         }));
-        runtime.spawn(Flusher::new(data).run());
+        runtime.spawn_boxed(Flusher::new(data).run());
         if let Some(arena) = cx.coherence.inodes.closed.arena() {
             cx.spawn_until_stop(closed::run_release(arena.clone()));
         }
@@ -99,9 +100,9 @@ impl Upkeep {
         cx.spawn_until_stop(upkeep.clone().run_returns());
         cx.spawn_until_stop(upkeep.clone().run_feature_version());
         cx.spawn_until_stop(upkeep.clone().run_space());
-        runtime.spawn(upkeep.clone().run_reports());
+        runtime.spawn_boxed(upkeep.clone().run_reports());
         if let Some(options) = options.compaction.clone() {
-            runtime.spawn(upkeep.clone().run_compaction(options));
+            runtime.spawn_boxed(upkeep.clone().run_compaction(options));
         }
         upkeep
     }
@@ -131,7 +132,7 @@ impl Upkeep {
     /// The kernel serves reads of open files from its pages for one more lease: a cluster that is slow for a moment goes on pushing
     /// changes, and nothing was missed.
     fn forget_if_cut_off(self: Arc<Self>) {
-        self.cx.runtime.clone().spawn(async move {
+        self.cx.runtime.clone().spawn_boxed(async move {
             // A broken connection gets as long as a silent one, so that an election can end in time.
             let granted = self.cx.session().granted_lease_left();
             sleep(granted + KERNEL_LIFETIME_MAX).await;

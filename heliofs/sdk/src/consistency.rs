@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::input::DURATION_MAX;
+use heliofs_proto::task::SpawnBoxed;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::driver::{Effect, aborted};
@@ -64,7 +65,7 @@ impl Volume {
         let (fs, data) = (&self.driver.context.fs, self.driver.reads_complete);
         let (region, timeout) = (fs.session().region(), timeout.min(DURATION_MAX));
         // It is not one of the driver's operations, because closing the volume would wait for it.
-        let waiting = AbortOnDropHandle::new(fs.runtime().spawn(async move {
+        let waiting = AbortOnDropHandle::new(fs.runtime().spawn_boxed(async move {
             let cluster = region.cluster;
             cluster
                 .mirror_wait(&region.volume, token.0, data, timeout)

@@ -8,6 +8,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_vfs::fs::Caller;
 use heliofs_vfs::shutdown::{Shutdown, listed};
 use heliofs_vfs::{Errno, Fs};
@@ -176,6 +178,14 @@ impl Driver {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
+        self.start(doing, Box::pin(operation))
+    }
+
+    fn start<T: Send + 'static>(
+        &self,
+        doing: String,
+        operation: BoxFuture<'static, Result<T>>,
+    ) -> Pending<T> {
         if let Err(error) = self.check_process() {
             return Pending::failed(error);
         }
@@ -183,7 +193,7 @@ impl Driver {
         // Counted before the check, so that a concurrent close either rejects it or waits for it.
         let counted = self.shared.operations.token();
         let is_closed = self.is_closed();
-        self.context.fs.runtime().spawn(async move {
+        self.context.fs.runtime().spawn_boxed(async move {
             let result = match is_closed {
                 true => Err(Error::new("the volume is closed").with_kind(ErrorKind::Closed)),
                 false => operation.await,
@@ -207,7 +217,7 @@ impl Driver {
         let (sender, receiver) = oneshot::channel();
         let shared = Arc::clone(&self.shared);
         shared.operations.close();
-        self.context.fs.runtime().spawn(async move {
+        self.context.fs.runtime().spawn_boxed(async move {
             let result = shared.closed.get_or_init(|| shared.shut_down()).await;
             // The shutdown has logged every loss, so nothing is hidden if nobody waits.
             sender.send(result.clone()).ok();

@@ -329,25 +329,27 @@ pub trait While<T> {
 
 impl<T, E: fmt::Display + 'static> While<T> for Result<T, E> {
     fn while_(self, doing: impl fmt::Display) -> Result<T> {
-        self.map_err(|error| {
-            let any: &dyn Any = &error;
-            if let Some(error) = any.downcast_ref::<Error>() {
-                return error.clone().context(doing);
-            }
-            let failure = Error::new(&error).context(doing);
-            let system = match any.downcast_ref::<Errno>() {
-                Some(errno) => Some((io::Error::from(*errno).kind(), Some(*errno as i32))),
-                None => (any.downcast_ref::<io::Error>()).map(|it| (it.kind(), it.raw_os_error())),
-            };
-            if let Some((kind, errno)) = system {
-                return Error { errno, ..failure }.of_system(kind);
-            }
-            let kind = (any.downcast_ref().map(ErrorKind::of_client))
-                .or_else(|| any.downcast_ref().map(ErrorKind::of_cluster))
-                .or_else(|| any.downcast_ref().map(ErrorKind::of_store));
-            failure.with_kind(kind.unwrap_or(ErrorKind::Other))
-        })
+        self.map_err(|error| classify(&error, &error, &doing))
     }
+}
+
+/// `error` and `any` are the same value. This is not generic, because it has hundreds of callers.
+fn classify(error: &dyn fmt::Display, any: &dyn Any, doing: &dyn fmt::Display) -> Error {
+    if let Some(error) = any.downcast_ref::<Error>() {
+        return error.clone().context(doing);
+    }
+    let failure = Error::new(error).context(doing);
+    let system = match any.downcast_ref::<Errno>() {
+        Some(errno) => Some((io::Error::from(*errno).kind(), Some(*errno as i32))),
+        None => (any.downcast_ref::<io::Error>()).map(|it| (it.kind(), it.raw_os_error())),
+    };
+    if let Some((kind, errno)) = system {
+        return Error { errno, ..failure }.of_system(kind);
+    }
+    let kind = (any.downcast_ref().map(ErrorKind::of_client))
+        .or_else(|| any.downcast_ref().map(ErrorKind::of_cluster))
+        .or_else(|| any.downcast_ref().map(ErrorKind::of_store));
+    failure.with_kind(kind.unwrap_or(ErrorKind::Other))
 }
 
 impl From<ClusterError> for Error {

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
+use heliofs_proto::task::spawn_boxed;
 use heliofs_vfs::FsResult;
 use meta_client::Cluster;
 use meta_client::regions::RegionSet;
@@ -50,7 +51,7 @@ impl Volume {
     /// no such volume, and [`ErrorKind::PermissionDenied`] for a wrong token, key or certificate.
     pub async fn open(url: &str, config: Config) -> Result<Self> {
         // If the caller goes away, the task drops the volume, which ends its session.
-        let opened = tokio::spawn(open(url.to_owned(), config)).await;
+        let opened = spawn_boxed(open(url.to_owned(), config)).await;
         opened.unwrap_or_else(|_| Err(aborted()))
     }
 

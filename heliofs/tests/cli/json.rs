@@ -67,7 +67,7 @@ fn every_command_explains_itself_and_refuses_nonsense_as_json() {
         .json();
     assert!(version["version"].is_string() && version["wire_version"].is_u64());
     // A development build has a commit only if HELIOFS_COMMIT was set.
-    let commit = Some(env!("BUILT_FROM_COMMIT")).filter(|commit| !commit.is_empty());
+    let commit = Some(heliofs::COMMIT).filter(|commit| !commit.is_empty());
     assert_eq!(version.get("commit"), Some(&commit.into()));
 }
 

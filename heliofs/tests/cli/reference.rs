@@ -1,6 +1,6 @@
 //! Generates `docs/reference/metrics.md` from what one process of each kind exports.
 
-#[path = "../../src/reference/pages.rs"]
+#[path = "../../cli/src/reference/pages.rs"]
 mod pages;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -28,7 +28,7 @@ fn as_root_and_as_user(volume: &str) -> impl Iterator<Item = Two> {
     [0, 65534].into_iter().map(|user| two(volume, user))
 }
 
-/// How often a race is repeated: a tenth of `long` in `make test`.
+/// How often a race is repeated: a tenth of `long` in `make test-all`.
 fn turns(long: u64) -> u64 {
     support::short_or_long(long / 10, long)
 }

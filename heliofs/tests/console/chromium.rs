@@ -60,7 +60,7 @@ impl Chromium {
             child,
             last_id: 0,
             tab: Value::Null,
-            axe: axe.expect("axe-core is missing: run scripts/setup test"),
+            axe: axe.expect("axe-core is missing: run scripts/setup browser"),
             complaints: Vec::new(),
             _profile: profile,
         };
@@ -80,7 +80,7 @@ impl Chromium {
         }
         let input = self.input.as_mut().unwrap();
         let sent = input.write_all(format!("{request}\0").as_bytes());
-        sent.expect("Chromium has ended or is missing: run scripts/setup test");
+        sent.expect("Chromium has ended or is missing: run scripts/setup browser");
         loop {
             let mut bytes = Vec::new();
             self.output.read_until(0, &mut bytes).unwrap();
@@ -88,7 +88,7 @@ impl Chromium {
             assert_eq!(
                 end,
                 Some(0),
-                "Chromium has ended or is missing: run scripts/setup test"
+                "Chromium has ended or is missing: run scripts/setup browser"
             );
             let message: Value = serde_json::from_slice(&bytes).unwrap();
             if message["id"] == self.last_id {

@@ -1,9 +1,10 @@
 //! What tests need from the machine. A test that needs any of it is marked `#[ignore]`, so that
-//! plain `cargo test` passes for every user. `make test` runs it, and fails if something is missing.
+//! plain `cargo test` passes for every user. `scripts/test` reads the mark's reason, to install
+//! what it names or to report the test as skipped.
 
 use std::path::{Path, PathBuf};
 
-/// nextest passes `--ignored` exactly for marked tests, so `make test` finds a forgotten mark.
+/// nextest passes `--ignored` exactly for marked tests, so `make test-all` finds a forgotten mark.
 fn assert_marked(needs: &str) {
     let is_marked = std::env::args().any(|argument| argument == "--ignored");
     // The chaos harness is a program that shares these modules.
@@ -46,7 +47,7 @@ pub fn need_emulators() {
     assert_marked("the cloud emulators");
     assert!(
         tools().join("azurite").exists() && tools().join("gcs").exists(),
-        "the emulators of Azure and GCS are missing: run scripts/setup test"
+        "the emulators of Azure and GCS are missing: run scripts/setup clouds"
     );
 }
 

@@ -42,6 +42,8 @@ fn ask(line: &str) -> String {
                     "-c",
                     "while IFS= read -r line; do eval \"$line\"; done",
                 ])
+                // Every program would search Cargo's directories for each of its libraries.
+                .env_remove("LD_LIBRARY_PATH")
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 // It would report each process that a signal ended.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use heliofs_proto::ids::Position;
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::packing::{self, Unpacker};
@@ -119,50 +120,53 @@ impl ChangelogFollower {
     }
 
     /// A frame of whichever replica serves.
-    async fn receive(&mut self) -> Result<Option<v1::ChangelogFrame>, ClusterError> {
-        loop {
-            if self.stream.is_none() {
-                self.connect().await?;
-            }
-            let Some((stream, unpacker)) = &mut self.stream else {
-                continue;
-            };
-            match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
-                Ok(Ok(Some(frame))) => {
-                    let received = frame.encoded_len() as u64;
-                    let frame = match frame.packed.is_empty() {
-                        true => Ok(frame),
-                        false => unpacker.unpack(&frame.packed),
-                    };
-                    match frame {
-                        Ok(frame) => {
-                            self.traffic.received += received;
-                            self.traffic.plain += frame.encoded_len() as u64;
-                            return Ok(Some(frame));
-                        }
-                        // What was damaged on the way, or packed otherwise, comes again from elsewhere.
-                        Err(error) => self.leave(&error.to_string()),
-                    }
+    #[inline(never)]
+    fn receive(&mut self) -> BoxFuture<'_, Result<Option<v1::ChangelogFrame>, ClusterError>> {
+        Box::pin(async move {
+            loop {
+                if self.stream.is_none() {
+                    self.connect().await?;
                 }
-                Ok(Ok(None)) if !self.follow => return Ok(None),
-                Ok(Ok(None)) => self.leave("it closed the stream"),
-                Ok(Err(status)) => match self
-                    .cluster
-                    .judge(self.peer.as_deref().unwrap_or(""), &status)
-                {
-                    Answer::Refused(
-                        error @ (ClusterError::TokenRefused { .. } | ClusterError::Denied(_)),
-                    )
-                    | Answer::Refused(error @ ClusterError::NotFound(_)) => return Err(error),
-                    // Trimmed under a slow reader: another replica may still have it, and connect() tells if none has.
-                    Answer::Refused(error) => self.leave(&error.to_string()),
-                    Answer::Elsewhere(_, detail)
-                    | Answer::Unreachable(detail)
-                    | Answer::Broken(detail) => self.leave(&detail),
-                },
-                Err(_) => self.leave("it stopped responding"),
+                let Some((stream, unpacker)) = &mut self.stream else {
+                    continue;
+                };
+                match tokio::time::timeout(SILENCE_MAX, stream.message()).await {
+                    Ok(Ok(Some(frame))) => {
+                        let received = frame.encoded_len() as u64;
+                        let frame = match frame.packed.is_empty() {
+                            true => Ok(frame),
+                            false => unpacker.unpack(&frame.packed),
+                        };
+                        match frame {
+                            Ok(frame) => {
+                                self.traffic.received += received;
+                                self.traffic.plain += frame.encoded_len() as u64;
+                                return Ok(Some(frame));
+                            }
+                            // What was damaged on the way, or packed otherwise, comes again from elsewhere.
+                            Err(error) => self.leave(&error.to_string()),
+                        }
+                    }
+                    Ok(Ok(None)) if !self.follow => return Ok(None),
+                    Ok(Ok(None)) => self.leave("it closed the stream"),
+                    Ok(Err(status)) => match self
+                        .cluster
+                        .judge(self.peer.as_deref().unwrap_or(""), &status)
+                    {
+                        Answer::Refused(
+                            error @ (ClusterError::TokenRefused { .. } | ClusterError::Denied(_)),
+                        )
+                        | Answer::Refused(error @ ClusterError::NotFound(_)) => return Err(error),
+                        // Trimmed under a slow reader: another replica may still have it, and connect() tells if none has.
+                        Answer::Refused(error) => self.leave(&error.to_string()),
+                        Answer::Elsewhere(_, detail)
+                        | Answer::Unreachable(detail)
+                        | Answer::Broken(detail) => self.leave(&detail),
+                    },
+                    Err(_) => self.leave("it stopped responding"),
+                }
             }
-        }
+        })
     }
 
     fn leave(&mut self, detail: &str) {

@@ -1,11 +1,14 @@
 //! A metadata cluster as a client sees it: its peers, which of them leads, and how a call reaches the right one.
 
+use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1::admin_client::AdminClient;
 use meta_transport::refusal::TLS_ONLY_KEY;
@@ -375,8 +378,9 @@ impl Cluster {
         call: F,
     ) -> Result<T, ClusterError>
     where
-        F: Fn(AdminClient<Channel>) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Fn(AdminClient<Channel>) -> Fut + Sync,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
         let within = self.inner.options.attempt_timeout;
         self.call_within(name, mutates, within, call).await
@@ -391,59 +395,83 @@ impl Cluster {
         call: F,
     ) -> Result<T, ClusterError>
     where
-        F: Fn(AdminClient<Channel>) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Fn(AdminClient<Channel>) -> Fut + Sync,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
-        let mut search = Search::new(self);
-        loop {
-            let mut witness = None;
-            for peer in self.order(None) {
-                let mut peer = peer;
-                // A redirect is followed at once; a second one from there is stale, so the round goes on.
-                for _ in 0..2 {
-                    let sent = Instant::now();
-                    match self.call_peer_within(&peer, within, &call).await {
-                        Ok(reply) => return Ok(reply),
-                        Err(Answer::Refused(error)) => {
-                            search.refused(error)?;
-                            break;
-                        }
-                        Err(Answer::Broken(detail)) if mutates => {
-                            return Err(ClusterError::Unknown {
-                                peer,
-                                call: name,
-                                detail,
-                            });
-                        }
-                        Err(Answer::Broken(detail)) => {
-                            search.unanswered(&peer, &detail, sent);
-                            break;
-                        }
-                        Err(Answer::Unreachable(detail)) => {
-                            search.note(&peer, &detail, false);
-                            break;
-                        }
-                        Err(Answer::Elsewhere(hint, detail)) => {
-                            search.note(&peer, &detail, true);
-                            self.learn_leader(hint.clone());
-                            witness = Some((peer.clone(), hint.clone()));
-                            match hint {
-                                Some(leader) if leader != peer => peer = leader,
-                                _ => break,
+        let attempt = |client| -> Attempt {
+            Box::pin(
+                call(client).map_ok(|response| response.map(|reply| Box::new(reply) as AnyReply)),
+            )
+        };
+        let reply = self.retry(name, mutates, within, &attempt).await?;
+        Ok(*reply.downcast().expect("the attempt boxed this type"))
+    }
+
+    /// The loop of [`Cluster::call_within`]. It is not generic, so that it is compiled only once.
+    #[inline(never)]
+    fn retry<'a>(
+        &'a self,
+        name: &'static str,
+        mutates: bool,
+        within: Duration,
+        call: &'a (dyn Fn(AdminClient<Channel>) -> Attempt + Sync),
+    ) -> BoxFuture<'a, Result<AnyReply, ClusterError>> {
+        Box::pin(async move {
+            let mut search = Search::new(self);
+            loop {
+                let mut witness = None;
+                for peer in self.order(None) {
+                    let mut peer = peer;
+                    // A redirect is followed at once; a second one from there is stale, so the round goes on.
+                    for _ in 0..2 {
+                        let sent = Instant::now();
+                        match self.call_peer_within(&peer, within, call).await {
+                            Ok(reply) => return Ok(reply),
+                            Err(Answer::Refused(error)) => {
+                                search.refused(error)?;
+                                break;
+                            }
+                            Err(Answer::Broken(detail)) if mutates => {
+                                return Err(ClusterError::Unknown {
+                                    peer,
+                                    call: name,
+                                    detail,
+                                });
+                            }
+                            Err(Answer::Broken(detail)) => {
+                                search.unanswered(&peer, &detail, sent);
+                                break;
+                            }
+                            Err(Answer::Unreachable(detail)) => {
+                                search.note(&peer, &detail, false);
+                                break;
+                            }
+                            Err(Answer::Elsewhere(hint, detail)) => {
+                                search.note(&peer, &detail, true);
+                                self.learn_leader(hint.clone());
+                                witness = Some((peer.clone(), hint.clone()));
+                                match hint {
+                                    Some(leader) if leader != peer => peer = leader,
+                                    _ => break,
+                                }
                             }
                         }
                     }
+                    search.check()?;
                 }
-                search.check()?;
+                let earliest = Instant::now() + search.pace();
+                if let Some((peer, named)) = witness {
+                    crate::elections::await_election(self, peer, named).await;
+                }
+                tokio::time::sleep_until(earliest).await;
             }
-            let earliest = Instant::now() + search.pace();
-            if let Some((peer, named)) = witness {
-                crate::elections::await_election(self, peer, named).await;
-            }
-            tokio::time::sleep_until(earliest).await;
-        }
+        })
     }
 }
+
+type AnyReply = Box<dyn Any + Send>;
+type Attempt = BoxFuture<'static, Result<Response<AnyReply>, Status>>;
 
 /// What an attempt that brought no result means for the search.
 #[derive(Debug)]

@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::{Position, SessionId, VolumeId};
 use heliofs_proto::limits::WIRE_VERSION;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::{Corruption, View, query};
 use tonic::Status;
@@ -77,7 +78,7 @@ impl Leader {
     /// Ends a session that is marked as ending, without waiting for that.
     fn spawn_end(self: &Arc<Self>, volume: Arc<VolumeSessions>, session: u64) {
         let leader = Arc::clone(self);
-        tokio::spawn(async move { leader.end_session(&volume, session).await });
+        spawn_boxed(async move { leader.end_session(&volume, session).await });
     }
 
     /// Reads the records. If they are damaged the node stops; `reading` says what was read.
@@ -305,7 +306,7 @@ impl Leader {
             confined,
         };
         tracing::debug!(session, volume = %hello.volume, host = %hello.host, "a session attached");
-        tokio::spawn(Arc::new(stream).run(inbound, peers, caller));
+        spawn_boxed(Arc::new(stream).run(inbound, peers, caller));
         Ok(frames)
     }
 

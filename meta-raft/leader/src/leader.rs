@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::ids::NodeId;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 use tokio::sync::watch;
@@ -61,7 +62,7 @@ impl Leader {
             return;
         }
         let (leader, volume) = (Arc::clone(self), Arc::clone(volume));
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             loop {
                 let notes = volume.soft().claims.take_notes();
                 if notes.is_empty() {
@@ -145,7 +146,7 @@ impl Leader {
         };
         let (leader, volume) = (Arc::clone(self), Arc::clone(volume));
         // A session that is marked as ending never expires, so this must outlive the caller.
-        let ended = tokio::spawn(async move {
+        let ended = spawn_boxed(async move {
             tokio::time::sleep_until((heard + volume.lease + LEASE_SLACK).into()).await;
             if !volume.soft().is_over() {
                 leader.end_session(&volume, session).await;

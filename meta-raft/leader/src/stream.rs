@@ -19,6 +19,7 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use heliofs_proto::ids::ALL_HOLDS;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, FsError, request::Body};
 use parking_lot::MutexGuard;
 
@@ -171,7 +172,7 @@ impl SessionStream {
             .detach(self.session, self.stream, Instant::now());
         if !work.futures.is_empty() {
             // Proposals must not be dropped half-way: they carry other sessions' commands, too.
-            tokio::spawn(async move { while work.futures.next().await.is_some() {} });
+            spawn_boxed(async move { while work.futures.next().await.is_some() {} });
         }
     }
 

@@ -6,6 +6,7 @@ mod board;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1::{self, FsError, local_command::Op, log_item::Item, retain::Change};
 use meta_core::{Corruption, query};
@@ -102,8 +103,15 @@ impl Source {
 
     /// Whether a quorum confirms that this node still leads in `term`.
     pub async fn leads(&self, term: u64) -> bool {
-        let confirmed = self.node.reads.linearizable().await.is_ok();
-        confirmed && self.node.leadership.borrow().leading() == Some(term)
+        self.leads_boxed(term).await
+    }
+
+    #[inline(never)]
+    fn leads_boxed(&self, term: u64) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let confirmed = self.node.reads.linearizable().await.is_ok();
+            confirmed && self.node.leadership.borrow().leading() == Some(term)
+        })
     }
 
     /// Completes when this node knows that its `term` is over.

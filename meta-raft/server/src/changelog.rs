@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::packing::{self, Packer};
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, changelog_server::Changelog};
 use meta_core::query;
 use meta_leader::confined::Confined;
@@ -325,7 +326,7 @@ impl Changelog for ChangelogService {
         }
         let service = self.clone();
         let at = ask.at.map(Position::from).unwrap_or_default();
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             let volume = VolumeId(record.id);
             let reached = tokio::select! {
                 reached = service.held_at(volume, hold, at) => reached,
@@ -352,7 +353,7 @@ impl Changelog for ChangelogService {
         let held = self.ctx.mirrors.holds().hold(VolumeId(record.id));
         let (frames, receiver) = mpsc::channel(1);
         let frame = v1::HoldFrame { hold: held.id() };
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             if frames.send(Ok(frame)).await.is_ok() {
                 let until = tokio::time::Instant::from_std(held.until());
                 // Either way it is over.
@@ -397,7 +398,7 @@ impl Changelog for ChangelogService {
             }),
         };
         let cancel = self.cancel.clone();
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             let frames = follower.frames.clone();
             tokio::select! {
                 () = cancel.cancelled() => {

@@ -25,6 +25,7 @@ mod regions;
 use std::sync::Arc;
 
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::admin_server::AdminServer;
 use heliofs_proto::v1::backups_server::BackupsServer;
 use heliofs_proto::v1::changelog_server::ChangelogServer;
@@ -73,17 +74,17 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         trash_names: Arc::default(),
     };
     node.tasks
-        .spawn(reign::run(ctx.clone(), node.cancel.clone()));
+        .spawn_boxed(reign::run(ctx.clone(), node.cancel.clone()));
     let slots = SlotDriver::new(ctx.clone(), node.log.clone());
-    node.tasks.spawn(slots.run(node.cancel.clone()));
-    node.tasks.spawn(room::run(
+    node.tasks.spawn_boxed(slots.run(node.cancel.clone()));
+    node.tasks.spawn_boxed(room::run(
         ctx.clone(),
         node.raft.clone(),
         node.config.data_dir.clone(),
         node.cancel.clone(),
     ));
     let raising = crate::core_levels::run(ctx.clone(), node.raft.clone(), node.cancel.clone());
-    node.tasks.spawn(raising);
+    node.tasks.spawn_boxed(raising);
     let shown = metrics::Shown {
         metrics,
         hub: ctx.hub.clone(),
@@ -100,7 +101,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     let (raft, authority) = (node.raft.clone(), node.authority.clone());
     let admin = admin::AdminService::new(ctx.clone(), raft, authority, applies.clone());
     node.tasks
-        .spawn(admin.clone().keep_meta_stores(node.cancel.clone()));
+        .spawn_boxed(admin.clone().keep_meta_stores(node.cancel.clone()));
     let clients = ClientsServer::new(admin.clone());
     let regions = RegionsServer::new(admin.clone());
     let backups = BackupsServer::new(backups::BackupService {

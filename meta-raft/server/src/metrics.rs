@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::task::SpawnBoxed;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
@@ -201,7 +202,7 @@ impl Metrics {
         let (reads, leadership) = (node.reads.clone(), node.leadership.clone());
         let probe = node.raft.quorum.clone();
         node.tasks
-            .spawn(probe.run(reads, leadership, node.cancel.clone()));
+            .spawn_boxed(probe.run(reads, leadership, node.cancel.clone()));
     }
 
     /// Where the writer of backups reports.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::elections_server::ElectionsServer;
 use heliofs_proto::v1::raft_transport_server::RaftTransportServer;
 use meta_transport::Dial;
@@ -223,8 +224,8 @@ impl Node {
             term: 0,
         });
         let publish = publish_metrics(raft.clone(), sender, members_sender, cancel.clone());
-        tasks.spawn(publish);
-        tasks.spawn(crate::raft::addresses::run(
+        tasks.spawn_boxed(publish);
+        tasks.spawn_boxed(crate::raft::addresses::run(
             identity.node,
             members.clone(),
             config.tls.clone(),
@@ -237,7 +238,7 @@ impl Node {
             retention: config.log.clone(),
             holds: log_holds.clone(),
         };
-        tasks.spawn(purge.run(cancel.clone()));
+        tasks.spawn_boxed(purge.run(cancel.clone()));
         let admin = RaftAdmin {
             raft: raft.clone(),
             proposer: proposer.clone(),
@@ -258,16 +259,16 @@ impl Node {
                 leadership: leadership.clone(),
                 ends: ends.clone(),
             };
-            tasks.spawn(departures.run_with(dialer, cancel.clone()));
+            tasks.spawn_boxed(departures.run_with(dialer, cancel.clone()));
         }
         let damage = Damage::default();
-        tasks.spawn(crate::drivers::pins::keep(state.clone(), cancel.clone()));
-        tasks.spawn(crate::store::segment_index::build::run(
+        tasks.spawn_boxed(crate::drivers::pins::keep(state.clone(), cancel.clone()));
+        tasks.spawn_boxed(crate::store::segment_index::build::run(
             state.clone(),
             admin.room.clone(),
             cancel.clone(),
         ));
-        tasks.spawn(crate::scrub::run(
+        tasks.spawn_boxed(crate::scrub::run(
             state.clone(),
             damage.clone(),
             config.scrub_interval,
@@ -300,7 +301,7 @@ impl Node {
         let (incoming, log) = (transport.incoming.clone(), context.log.clone());
         context
             .tasks
-            .spawn(incoming.run(log, context.cancel.clone()));
+            .spawn_boxed(incoming.run(log, context.cancel.clone()));
         let transport = RaftTransportServer::new(transport)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -330,7 +331,7 @@ impl Node {
                     .layer(InterceptorLayer::new(Caller::admit))
                     .add_routes(routes.clone())
                     .serve_with_incoming_shutdown(incoming, close.clone().cancelled_owned());
-                runtime.spawn(async move {
+                runtime.spawn_boxed(async move {
                     if let Err(error) = serving.await {
                         tracing::error!(%error, "the listener failed");
                     }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use heliofs_proto::ids::{NodeId, VolumeId};
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
 pub use meta_leader::ProposeError;
 pub use meta_leader::clock::hasten_stamps;
@@ -294,14 +295,14 @@ impl Shared {
         let mut sending = Box::pin(self.clone().send_formed());
         // Nearly always there is room, and it is sent without a task switch.
         if sending.as_mut().now_or_never().is_none() {
-            self.runtime.spawn(sending);
+            self.runtime.spawn_boxed(sending);
         }
     }
 
     /// Ends a wait for callers when its time is over.
     fn time(self: &Arc<Self>, wait: u64) {
         let (shared, began) = (self.clone(), tokio::time::Instant::now());
-        self.runtime.spawn(async move {
+        self.runtime.spawn_boxed(async move {
             tokio::time::sleep_until(began + GATHER_MAX).await;
             let extension = shared.queue.lock().extension(wait);
             tokio::time::sleep_until(began + GATHER_MAX + extension).await;
@@ -393,7 +394,7 @@ impl Drop for InFlight {
         if formed {
             // Encoding and sending must not hold up the apply task, on which this usually runs.
             let runtime = shared.runtime.clone();
-            runtime.spawn(shared.send_formed());
+            runtime.spawn_boxed(shared.send_formed());
         }
     }
 }

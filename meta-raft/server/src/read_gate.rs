@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::planted::Bug;
+use heliofs_proto::task::spawn_boxed;
 pub use meta_leader::ReadError;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -182,7 +183,7 @@ impl ReadGate {
         if begin {
             // A task of its own: the round must go on for the others when this caller gives up.
             let shared = self.shared.clone();
-            tokio::spawn(async move { shared.run_rounds().await });
+            spawn_boxed(async move { shared.run_rounds().await });
         }
         answer.await.map_err(|_| stopping())?
     }

@@ -28,6 +28,7 @@ use blockstore::{Dirty, Near, Nearby, Part};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::ProxyUse;
 use parking_lot::Mutex;
 use reqwest::header::{AUTHORIZATION, HeaderValue};
@@ -422,7 +423,7 @@ impl Nearby for OfVolume {
         };
         let (group, volume) = (Arc::clone(&self.group), self.volume.clone());
         let pieces = object.iter().cloned().collect();
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             let object = Object {
                 volume: &volume,
                 segment: segment.0,
@@ -485,7 +486,7 @@ impl Nearby for OfVolume {
                 .delete(member.url(self.object(segment)))
                 .header(AUTHORIZATION, self.group.credentials.bearer())
                 .timeout(CONNECT_WITHIN);
-            tokio::spawn(async move {
+            spawn_boxed(async move {
                 if let Err(error) = request.send().await {
                     let why = error.without_url();
                     tracing::debug!(member = %member.name, %why, "cannot notify a proxy group member");

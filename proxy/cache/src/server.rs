@@ -31,6 +31,7 @@ use axum::serve::Listener;
 use blockstore::StoreError;
 use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::task::spawn_boxed;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use tokio_util::sync::CancellationToken;
@@ -243,7 +244,7 @@ impl Server {
             Begun::Now(landing) => {
                 let flight = Arc::clone(&landing.flight);
                 // A task of its own: a reader that goes away leaves the others their bytes.
-                tokio::spawn(bring(landing, Arc::clone(volume)));
+                spawn_boxed(bring(landing, Arc::clone(volume)));
                 Some(flight)
             }
         })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use blockstore::{ReadAhead, ReadAheadOptions};
+use futures::future::BoxFuture;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
 use parking_lot::Mutex;
@@ -314,62 +315,65 @@ impl Kernel {
         Ok(self.cx.coherence.check_pages(ino, data_seq, how.truncate))
     }
 
-    pub(crate) async fn create(
-        &self,
+    #[inline(never)]
+    pub(crate) fn create<'a>(
+        &'a self,
         parent: u64,
-        name: &[u8],
+        name: &'a [u8],
         (mode, umask): (u32, u32),
         exclusive: bool,
         (how, read): (OpenHow, bool),
         caller: Caller,
-    ) -> FsResult<(Entry, Opened)> {
-        let is_retry = self.creates(caller.pid, name);
-        let node = NewNode::new(FileKind::File, mode, umask);
-        let adoption = self.adoption.read().await;
-        let made = self.names.make(parent, name, node, exclusive, true, caller);
-        let made = self.by_path(&[parent], made).await;
-        let (entry, created, quota_room) = match made {
-            // Something else than a file: it must be looked up and treated by its own rules.
-            Err(Errno::EXIST) if !exclusive => return Err(Errno::STALE),
-            made => made?,
-        };
-        let ino = entry.attr.ino;
-        let expected = if exclusive || how.truncate || !how.write {
-            Created::Afresh
-        } else {
-            Created::Continued(ino)
-        };
-        self.cx.coherence.ledger.created((parent, name), expected);
-        if created && let Some(opened) = self.open_made(&entry, quota_room) {
-            let name = bytes::Bytes::copy_from_slice(name);
-            *self.files.get(opened.handle)?.inode.created_as.lock() = Some((parent, name));
-            return Ok((entry, opened));
-        }
-        drop(adoption);
-        let opened = async {
-            if !created {
-                // The kernel believed that there was no such name and has checked no permissions.
-                let (file, write) = ((parent, &entry.attr), how.write || how.truncate);
-                self.check_existing(file, (read, write), caller, is_retry)
-                    .await?;
+    ) -> BoxFuture<'a, FsResult<(Entry, Opened)>> {
+        Box::pin(async move {
+            let is_retry = self.creates(caller.pid, name);
+            let node = NewNode::new(FileKind::File, mode, umask);
+            let adoption = self.adoption.read().await;
+            let made = self.names.make(parent, name, node, exclusive, true, caller);
+            let made = self.by_path(&[parent], made).await;
+            let (entry, created, quota_room) = match made {
+                // Something else than a file: it must be looked up and treated by its own rules.
+                Err(Errno::EXIST) if !exclusive => return Err(Errno::STALE),
+                made => made?,
+            };
+            let ino = entry.attr.ino;
+            let expected = if exclusive || how.truncate || !how.write {
+                Created::Afresh
+            } else {
+                Created::Continued(ino)
+            };
+            self.cx.coherence.ledger.created((parent, name), expected);
+            if created && let Some(opened) = self.open_made(&entry, quota_room) {
+                let name = bytes::Bytes::copy_from_slice(name);
+                *self.files.get(opened.handle)?.inode.created_as.lock() = Some((parent, name));
+                return Ok((entry, opened));
             }
-            let truncate = how.truncate && !created;
-            let how = OpenHow { truncate, ..how };
-            self.open_by(ino, how, caller, Some(Again::now())).await
-        };
-        let opened = opened.await;
-        if matches!(opened, Err(Errno::STALE)) {
-            let names = vec![bytes::Bytes::copy_from_slice(name)];
-            self.send_back_to(caller.pid, ino, names, Some(how.write));
-        }
-        // `open` counted an open of its own.
-        self.cx.session().release(Ino(ino));
-        let entry = self.names.get_attr(ino).await;
-        if let (Err(_), Ok(opened)) = (&entry, &opened) {
-            // The kernel is not told of the handle, and would never release it.
-            self.release(opened.handle).await?;
-        }
-        Ok((entry?, opened?))
+            drop(adoption);
+            let opened = async {
+                if !created {
+                    // The kernel believed that there was no such name and has checked no permissions.
+                    let (file, write) = ((parent, &entry.attr), how.write || how.truncate);
+                    self.check_existing(file, (read, write), caller, is_retry)
+                        .await?;
+                }
+                let truncate = how.truncate && !created;
+                let how = OpenHow { truncate, ..how };
+                self.open_by(ino, how, caller, Some(Again::now())).await
+            };
+            let opened = opened.await;
+            if matches!(opened, Err(Errno::STALE)) {
+                let names = vec![bytes::Bytes::copy_from_slice(name)];
+                self.send_back_to(caller.pid, ino, names, Some(how.write));
+            }
+            // `open` counted an open of its own.
+            self.cx.session().release(Ino(ino));
+            let entry = self.names.get_attr(ino).await;
+            if let (Err(_), Ok(opened)) = (&entry, &opened) {
+                // The kernel is not told of the handle, and would never release it.
+                self.release(opened.handle).await?;
+            }
+            Ok((entry?, opened?))
+        })
     }
 
     /// Opens a file that this mount has just made, as an empty one. `None`: others may have written to it, since the answer was

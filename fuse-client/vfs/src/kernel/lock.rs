@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
@@ -314,55 +315,58 @@ impl Kernel {
         }
     }
 
-    pub(crate) async fn lock(
+    #[inline(never)]
+    pub(crate) fn lock(
         &self,
         (handle, ino): (u64, u64),
         lock: LockRange,
         wait: bool,
-    ) -> FsResult<()> {
-        self.lock_waits.admit().await;
-        if lock.kind == v1::LockKind::Unlock {
-            return self.unlock((handle, ino), lock).await;
-        }
-        // Whoever has lost a lock is to learn that first.
-        if let Err(Errno::IO) = self.file(handle) {
-            return Err(Errno::IO);
-        }
-        self.outbox.settled(&[ino]).await?;
-        cancel::point(self.locks.claim_owner(handle, ino, &lock)).await?;
-        // A write lock may become a read lock.
-        let may_weaken = lock.kind == v1::LockKind::Read
-            && self.locks.are_held(ino, lock.owner, lock.flock)
-            && self.locks.were_exclusive(ino);
-        if may_weaken {
-            self.flush_for_unlock(&*self.file(handle)?, &lock).await?;
-            self.data.store_closed().await?;
-        }
-        match wait {
-            true => {
-                self.lock_waits
-                    .wait(&self.cx, lock.to_wire(ino, true))
-                    .await?
+    ) -> BoxFuture<'_, FsResult<()>> {
+        Box::pin(async move {
+            self.lock_waits.admit().await;
+            if lock.kind == v1::LockKind::Unlock {
+                return self.unlock((handle, ino), lock).await;
             }
-            false => self.try_lock(ino, lock).await?,
-        }
-        cancel::too_late();
-        let before = self.locked_ranges.strongest(ino, &lock);
-        self.locks.granted(handle, ino, &lock);
-        self.note_locked(ino);
-        self.locked_ranges.set(ino, &lock);
-        let revalidated = self.refresher.granted(ino).await;
-        // A call that fails takes its lock back, but never one that the owner had before.
-        if revalidated.is_err() && before != v1::LockKind::Write {
-            let lock = LockRange {
-                kind: before,
-                ..lock
-            };
-            self.cx.session().lock(lock.to_wire(ino, false)).await?;
+            // Whoever has lost a lock is to learn that first.
+            if let Err(Errno::IO) = self.file(handle) {
+                return Err(Errno::IO);
+            }
+            self.outbox.settled(&[ino]).await?;
+            cancel::point(self.locks.claim_owner(handle, ino, &lock)).await?;
+            // A write lock may become a read lock.
+            let may_weaken = lock.kind == v1::LockKind::Read
+                && self.locks.are_held(ino, lock.owner, lock.flock)
+                && self.locks.were_exclusive(ino);
+            if may_weaken {
+                self.flush_for_unlock(&*self.file(handle)?, &lock).await?;
+                self.data.store_closed().await?;
+            }
+            match wait {
+                true => {
+                    self.lock_waits
+                        .wait(&self.cx, lock.to_wire(ino, true))
+                        .await?
+                }
+                false => self.try_lock(ino, lock).await?,
+            }
+            cancel::too_late();
+            let before = self.locked_ranges.strongest(ino, &lock);
+            self.locks.granted(handle, ino, &lock);
+            self.note_locked(ino);
             self.locked_ranges.set(ino, &lock);
-            self.note_unlocked(ino);
-        }
-        revalidated
+            let revalidated = self.refresher.granted(ino).await;
+            // A call that fails takes its lock back, but never one that the owner had before.
+            if revalidated.is_err() && before != v1::LockKind::Write {
+                let lock = LockRange {
+                    kind: before,
+                    ..lock
+                };
+                self.cx.session().lock(lock.to_wire(ino, false)).await?;
+                self.locked_ranges.set(ino, &lock);
+                self.note_unlocked(ino);
+            }
+            revalidated
+        })
     }
 
     /// Makes sure that the next holder of the lock sees what was written.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use heliofs_proto::task::spawn_boxed;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -133,7 +134,7 @@ impl Moves {
         });
         let is_free = self.drain().await;
         self.traffic.lock().enter(id, Phase::Replied);
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             // This includes the lock of `to`, which the lookup holds until it has tried the move.
             this.drain().await;
             if !is_free || this.traffic.lock().is_contested(id) {

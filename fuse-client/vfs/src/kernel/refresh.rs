@@ -19,6 +19,7 @@ use std::sync::{Arc, Once, Weak};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 use rustix::fs::Statx;
@@ -210,7 +211,7 @@ impl Refresher {
     fn refresh(self: Arc<Self>, ino: u64) -> BoxFuture<'static, FsResult<()>> {
         let turns = self.turns(ino);
         let before = turns.begun.load(Ordering::SeqCst);
-        let task = self.cx.runtime.clone().spawn(async move {
+        let task = self.cx.runtime.clone().spawn_boxed(async move {
             let mut refreshed = turns.refreshed.lock().await;
             let deadline = Instant::now() + REFRESH_TIMEOUT;
             while *refreshed <= before {

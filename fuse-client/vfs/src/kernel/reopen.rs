@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::{self, FileKind};
 use meta_client::Session;
 use parking_lot::Mutex;
@@ -123,7 +124,7 @@ impl Kernel {
             .lock()
             .expect(thread, ino, names, write, Instant::now());
         if needs_sweeper {
-            self.cx.runtime.spawn(async move {
+            self.cx.runtime.spawn_boxed(async move {
                 while retries.lock().sweep(Instant::now()) {
                     tokio::time::sleep(SWEEP_EVERY).await;
                 }

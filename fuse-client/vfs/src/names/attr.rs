@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures::future::BoxFuture;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use meta_client::{ClientError, Session};
@@ -91,110 +93,114 @@ impl Names {
         self.set_attr_with(ino, change, caller, OnLoss::Fail)
     }
 
-    pub(crate) async fn set_attr_with(
+    #[inline(never)]
+    pub(crate) fn set_attr_with(
         self: &Arc<Self>,
         ino: u64,
         change: AttrChange,
         caller: Caller,
         on_loss: OnLoss,
-    ) -> FsResult<Entry> {
-        self.cx.writable()?;
-        if change.kill_suidgid && change.size.is_some() {
-            self.drop_foreign_setgid(ino, caller).await?;
-        }
-        // A reader's update of the access time must not take a directory from other readers.
-        if change.size.is_none() && !change.keep_ctime {
-            self.outbox.hold_to_set_attr(ino).await;
-        }
-        let generation = self.cx.generation();
-        let inode = self.cx.coherence.inodes.get(ino);
-        if change.size.is_none()
-            && let Some((changed, at)) = self
-                .set_attr_ahead(ino, inode.as_deref(), &change, caller)
-                .await?
-        {
-            return Ok(self.cx.entry(changed, at, generation));
-        }
-        let concerns_data = change.size.is_some() || change.mtime.is_some();
-        let Some(inode) = inode.as_ref().filter(|_| concerns_data) else {
-            let changed = match self.propose_attr(ino, &change, caller).await {
-                // An update of the access time runs in the background, perhaps after the FORGET.
-                Err(Errno::STALE) if !change.keep_ctime => {
-                    return self.set_removed_attr(ino, &change);
+    ) -> BoxFuture<'_, FsResult<Entry>> {
+        Box::pin(async move {
+            self.cx.writable()?;
+            if change.kill_suidgid && change.size.is_some() {
+                self.drop_foreign_setgid(ino, caller).await?;
+            }
+            // A reader's update of the access time must not take a directory from other readers.
+            if change.size.is_none() && !change.keep_ctime {
+                self.outbox.hold_to_set_attr(ino).await;
+            }
+            let generation = self.cx.generation();
+            let inode = self.cx.coherence.inodes.get(ino);
+            if change.size.is_none()
+                && let Some((changed, at)) = self
+                    .set_attr_ahead(ino, inode.as_deref(), &change, caller)
+                    .await?
+            {
+                return Ok(self.cx.entry(changed, at, generation));
+            }
+            let concerns_data = change.size.is_some() || change.mtime.is_some();
+            let Some(inode) = inode.as_ref().filter(|_| concerns_data) else {
+                let changed = match self.propose_attr(ino, &change, caller).await {
+                    // An update of the access time runs in the background, perhaps after the FORGET.
+                    Err(Errno::STALE) if !change.keep_ctime => {
+                        return self.set_removed_attr(ino, &change);
+                    }
+                    changed => changed?,
+                };
+                self.forget_opened(&changed, &change, None);
+                if change.size == Some(0) {
+                    self.cx.coherence.ledger.emptied(ino);
                 }
-                changed => changed?,
+                return changed.entry(&self.cx);
             };
-            self.forget_opened(&changed, &change, None);
-            if change.size == Some(0) {
-                self.cx.coherence.ledger.emptied(ino);
+            // A commit under way would bring back a time or a length that this replaces.
+            let changing = inode.changing.lock().await;
+            // Nothing is staged while it is cut: the record would be of what was before.
+            let _staging = match change.size {
+                Some(_) => Some(inode.staging.lock().await),
+                None => None,
+            };
+            if let (Some(lost), OnLoss::Fail) = (inode.lock().lost(), on_loss) {
+                return Err(lost);
             }
-            return changed.entry(&self.cx);
-        };
-        // A commit under way would bring back a time or a length that this replaces.
-        let changing = inode.changing.lock().await;
-        // Nothing is staged while it is cut: the record would be of what was before.
-        let _staging = match change.size {
-            Some(_) => Some(inode.staging.lock().await),
-            None => None,
-        };
-        if let (Some(lost), OnLoss::Fail) = (inode.lock().lost(), on_loss) {
-            return Err(lost);
-        }
-        let (is_dirty, is_at_risk) = {
-            let state = inode.lock();
-            let is_dirty = !state.pieces.is_empty();
-            let may_be_overtaken = state.is_late || state.is_held_back() || state.content.is_none();
-            let is_staged = !state.records.is_empty();
-            (is_dirty, is_staged || is_dirty && may_be_overtaken)
-        };
-        // Of data that goes nothing needs to be stored, and perhaps it can't be.
-        let stays = change.size != Some(0);
-        if is_at_risk && stays && change.size.is_some() {
-            // A crash must not bring back what is cut off; and after this change nothing tells any more whether others have written
-            // since.
-            self.data.flush_locked(inode).await?;
-        }
-        if let (true, Some(SetTime::At(time))) = (is_dirty && stays, change.mtime)
-            && time > self.cx.clock.now()
-        {
-            // The server limits a commit's time to its own: a time in the future must be set after the data is there.
-            self.data.flush_locked(inode).await?;
-        }
-        if change.size.is_some() {
-            // Earlier appends must not move behind the new end, even if the reply is lost.
-            inode.lock().pieces.tail.pin();
-        }
-        let changed = self.propose_attr(ino, &change, caller).await?;
-        self.forget_opened(&changed, &change, Some(inode));
-        let attr = changed.reply.attr.ok_or(Errno::IO)?;
-        {
-            let mut state = inode.lock();
-            if on_loss == OnLoss::Forget {
-                state.trouble.take_if(|it| it.lost().is_some());
+            let (is_dirty, is_at_risk) = {
+                let state = inode.lock();
+                let is_dirty = !state.pieces.is_empty();
+                let may_be_overtaken =
+                    state.is_late || state.is_held_back() || state.content.is_none();
+                let is_staged = !state.records.is_empty();
+                (is_dirty, is_staged || is_dirty && may_be_overtaken)
+            };
+            // Of data that goes nothing needs to be stored, and perhaps it can't be.
+            let stays = change.size != Some(0);
+            if is_at_risk && stays && change.size.is_some() {
+                // A crash must not bring back what is cut off; and after this change nothing tells any more whether others have written
+                // since.
+                self.data.flush_locked(inode).await?;
             }
-            if change.size == Some(0) && state.lost().is_none() {
-                self.cx.coherence.ledger.emptied(ino);
+            if let (true, Some(SetTime::At(time))) = (is_dirty && stays, change.mtime)
+                && time > self.cx.clock.now()
+            {
+                // The server limits a commit's time to its own: a time in the future must be set after the data is there.
+                self.data.flush_locked(inode).await?;
             }
-            if let Some(size) = change.size {
-                state.pieces.cut(size..u64::MAX);
-                state.batches.cut_off(size);
-                let current = self.cx.is_current(&changed);
-                let before = state.moved(&attr, changed.at, current, |content| {
-                    content.extents.truncate(content.size.min(size));
-                });
-                if let Some(before) = before {
-                    let cache = &self.cx.coherence.cache;
-                    cache.pages_moved(ino, before, attr.data_seq);
+            if change.size.is_some() {
+                // Earlier appends must not move behind the new end, even if the reply is lost.
+                inode.lock().pieces.tail.pin();
+            }
+            let changed = self.propose_attr(ino, &change, caller).await?;
+            self.forget_opened(&changed, &change, Some(inode));
+            let attr = changed.reply.attr.ok_or(Errno::IO)?;
+            {
+                let mut state = inode.lock();
+                if on_loss == OnLoss::Forget {
+                    state.trouble.take_if(|it| it.lost().is_some());
                 }
+                if change.size == Some(0) && state.lost().is_none() {
+                    self.cx.coherence.ledger.emptied(ino);
+                }
+                if let Some(size) = change.size {
+                    state.pieces.cut(size..u64::MAX);
+                    state.batches.cut_off(size);
+                    let current = self.cx.is_current(&changed);
+                    let before = state.moved(&attr, changed.at, current, |content| {
+                        content.extents.truncate(content.size.min(size));
+                    });
+                    if let Some(before) = before {
+                        let cache = &self.cx.coherence.cache;
+                        cache.pages_moved(ino, before, attr.data_seq);
+                    }
+                }
+                state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
+                // Before anything new is written: records of what was cut off must not outlive it.
+                self.data.storage.remove_loose_records(&mut state);
             }
-            state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
-            // Before anything new is written: records of what was cut off must not outlive it.
-            self.data.storage.remove_loose_records(&mut state);
-        }
-        drop(changing);
-        self.data.settle(inode);
-        self.data.storage.sync_removed(ino).await?;
-        changed.entry(&self.cx)
+            drop(changing);
+            self.data.settle(inode);
+            self.data.storage.sync_removed(ino).await?;
+            changed.entry(&self.cx)
+        })
     }
 
     /// Changes what is known ahead; `None`: it goes the usual way.
@@ -336,7 +342,7 @@ impl Names {
             return;
         }
         let names = self.clone();
-        self.cx.runtime.spawn(async move {
+        self.cx.runtime.spawn_boxed(async move {
             let is_due = |Entry { attr, .. }| {
                 attr.atime <= attr.mtime.max(attr.ctime)
                     || names.cx.clock.now().saturating_sub(attr.atime) > RELATIME_NANOS

@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::{CORE_LEVEL_SMALL_DATA, NAME_BYTES_MAX};
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind};
 use meta_client::ClientError;
@@ -139,7 +141,7 @@ impl Names {
     fn prefetch(self: &Arc<Self>, parent: u64, after: u64) {
         self.cx.coherence.cache.prefetch_begins();
         let names = self.clone();
-        self.cx.runtime.spawn(async move {
+        self.cx.runtime.spawn_boxed(async move {
             let cache = &names.cx.coherence.cache;
             let generation = cache.generation();
             let session = names.cx.session();
@@ -286,123 +288,130 @@ impl Names {
         }
     }
 
-    pub(crate) async fn rename(
-        self: &Arc<Self>,
-        (parent, name): (u64, &[u8]),
-        (new_parent, new_name): (u64, &[u8]),
+    #[inline(never)]
+    pub(crate) fn rename<'a>(
+        self: &'a Arc<Self>,
+        (parent, name): (u64, &'a [u8]),
+        (new_parent, new_name): (u64, &'a [u8]),
         no_replace: bool,
         exchange: bool,
         caller: Caller,
-    ) -> FsResult<()> {
-        self.cx.writable()?;
-        let name = Bytes::copy_from_slice(check_name(name)?);
-        let new_name = Bytes::copy_from_slice(check_name(new_name)?);
-        let mut directories = vec![parent, new_parent];
-        directories.dedup();
-        self.outbox.hold_to_defer(&directories).await;
-        let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
-        let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
-        let rename = v1::Rename {
-            parent,
-            name: name.clone(),
-            new_parent,
-            new_name: new_name.clone(),
-            no_replace,
-            exchange,
-        };
-        if let Some(inode) = self.published_by(&rename)
-            && let Some(changed) = Box::pin(self.rename_with_data(&rename, &inode, caller)).await?
-        {
+    ) -> BoxFuture<'a, FsResult<()>> {
+        Box::pin(async move {
+            self.cx.writable()?;
+            let name = Bytes::copy_from_slice(check_name(name)?);
+            let new_name = Bytes::copy_from_slice(check_name(new_name)?);
+            let mut directories = vec![parent, new_parent];
+            directories.dedup();
+            self.outbox.hold_to_defer(&directories).await;
+            let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
+            let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
+            let rename = v1::Rename {
+                parent,
+                name: name.clone(),
+                new_parent,
+                new_name: new_name.clone(),
+                no_replace,
+                exchange,
+            };
+            if let Some(inode) = self.published_by(&rename)
+                && let Some(changed) =
+                    Box::pin(self.rename_with_data(&rename, &inode, caller)).await?
+            {
+                told();
+                self.named(&changed, parent, &name, 0);
+                self.named(&changed, parent, &new_name, inode.ino);
+                return Ok(());
+            }
+            let queued = self.commit_named(from).await?;
+            if exchange && let Some(ino) = self.commit_named(to).await? {
+                self.commit_file(ino).await?;
+            }
+            // The upload runs to its end, which may be long after the caller was killed.
+            cancel::check()?;
+            let plan = |ahead: &mut State| {
+                if queued.is_some_and(|ino| ahead.ledger.get(ino).is_some()) {
+                    // Its commit may have been rejected already.
+                    return Plan::Usual;
+                }
+                self.loses_name(ahead, new_parent, &new_name);
+                let by = (caller, self.cx.clock.now());
+                ahead.rename((parent, &name), (new_parent, &new_name), no_replace, by)
+            };
+            if !exchange && let Some((moved, _)) = self.outbox.ahead(plan).await? {
+                return moved.map(|_| told());
+            }
+            if let Some(ino) = queued {
+                self.commit_file(ino).await?;
+            }
+            let op = Op::Rename(rename);
+            let complete = async {
+                if exchange {
+                    self.check_complete(to).await?;
+                }
+                self.check_complete(from).await
+            };
+            let changed = self.outbox.mutate_if(caller, op, complete).await?;
             told();
-            self.named(&changed, parent, &name, 0);
-            self.named(&changed, parent, &new_name, inode.ino);
-            return Ok(());
-        }
-        let queued = self.commit_named(from).await?;
-        if exchange && let Some(ino) = self.commit_named(to).await? {
-            self.commit_file(ino).await?;
-        }
-        // The upload runs to its end, which may be long after the caller was killed.
-        cancel::check()?;
-        let plan = |ahead: &mut State| {
-            if queued.is_some_and(|ino| ahead.ledger.get(ino).is_some()) {
-                // Its commit may have been rejected already.
-                return Plan::Usual;
+            let reply = &changed.reply;
+            let moved = reply.attr.ok_or(Errno::IO)?;
+            match (&reply.replaced, exchange) {
+                (Some(other), true) => self.named(&changed, parent, &name, other.ino),
+                // Without a replaced inode an exchange was one of two names of the same inode.
+                (None, true) => self.named(&changed, parent, &name, moved.ino),
+                // It may have been a rename between two names of one inode, which does nothing.
+                (None, false) if moved.kind() != FileKind::Directory && moved.nlink > 1 => {
+                    let coherence = &self.cx.coherence;
+                    coherence.cache.name_changed(parent, &name, changed.at);
+                    coherence.name_changed(parent, Some(&name), changed.at);
+                }
+                (_, false) => self.named(&changed, parent, &name, 0),
             }
-            self.loses_name(ahead, new_parent, &new_name);
-            let by = (caller, self.cx.clock.now());
-            ahead.rename((parent, &name), (new_parent, &new_name), no_replace, by)
-        };
-        if !exchange && let Some((moved, _)) = self.outbox.ahead(plan).await? {
-            return moved.map(|_| told());
-        }
-        if let Some(ino) = queued {
-            self.commit_file(ino).await?;
-        }
-        let op = Op::Rename(rename);
-        let complete = async {
-            if exchange {
-                self.check_complete(to).await?;
+            self.named(&changed, new_parent, &new_name, moved.ino);
+            if reply.orphaned
+                && let Some(replaced) = &reply.replaced
+            {
+                self.data.orphaned(replaced.ino);
+            } else if let Some(replaced) = &reply.replaced
+                && !reply.forget.is_empty()
+            {
+                self.data.trashed(replaced.ino);
             }
-            self.check_complete(from).await
-        };
-        let changed = self.outbox.mutate_if(caller, op, complete).await?;
-        told();
-        let reply = &changed.reply;
-        let moved = reply.attr.ok_or(Errno::IO)?;
-        match (&reply.replaced, exchange) {
-            (Some(other), true) => self.named(&changed, parent, &name, other.ino),
-            // Without a replaced inode an exchange was one of two names of the same inode.
-            (None, true) => self.named(&changed, parent, &name, moved.ino),
-            // It may have been a rename between two names of one inode, which does nothing.
-            (None, false) if moved.kind() != FileKind::Directory && moved.nlink > 1 => {
-                let coherence = &self.cx.coherence;
-                coherence.cache.name_changed(parent, &name, changed.at);
-                coherence.name_changed(parent, Some(&name), changed.at);
-            }
-            (_, false) => self.named(&changed, parent, &name, 0),
-        }
-        self.named(&changed, new_parent, &new_name, moved.ino);
-        if reply.orphaned
-            && let Some(replaced) = &reply.replaced
-        {
-            self.data.orphaned(replaced.ino);
-        } else if let Some(replaced) = &reply.replaced
-            && !reply.forget.is_empty()
-        {
-            self.data.trashed(replaced.ino);
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
-    pub(crate) async fn link(
-        &self,
+    #[inline(never)]
+    pub(crate) fn link<'a>(
+        &'a self,
         ino: u64,
         parent: u64,
-        name: &[u8],
+        name: &'a [u8],
         caller: Caller,
-    ) -> FsResult<Entry> {
-        let name = Bytes::copy_from_slice(check_name(name)?);
-        if let Some(inode) = self.cx.coherence.inodes.get(ino) {
-            inode.is_linked.store(true, Ordering::Relaxed);
-        }
-        let link = v1::Link {
-            ino,
-            parent,
-            name: name.clone(),
-        };
-        if let Some(entry) = self.link_in_batch(&link, caller).await? {
-            return Ok(entry);
-        }
-        let op = Op::Link(link);
-        // The delegation of the file's directory has been returned by then, so no later close can
-        // rely on it. It would not protect readers who use the new name.
-        let changed = self
-            .outbox
-            .mutate_if(caller, op, self.commit_file(ino))
-            .await?;
-        self.named(&changed, parent, &name, ino);
-        changed.entry(&self.cx)
+    ) -> BoxFuture<'a, FsResult<Entry>> {
+        Box::pin(async move {
+            let name = Bytes::copy_from_slice(check_name(name)?);
+            if let Some(inode) = self.cx.coherence.inodes.get(ino) {
+                inode.is_linked.store(true, Ordering::Relaxed);
+            }
+            let link = v1::Link {
+                ino,
+                parent,
+                name: name.clone(),
+            };
+            if let Some(entry) = self.link_in_batch(&link, caller).await? {
+                return Ok(entry);
+            }
+            let op = Op::Link(link);
+            // The delegation of the file's directory has been returned by then, so no later close can
+            // rely on it. It would not protect readers who use the new name.
+            let changed = self
+                .outbox
+                .mutate_if(caller, op, self.commit_file(ino))
+                .await?;
+            self.named(&changed, parent, &name, ino);
+            changed.entry(&self.cx)
+        })
     }
 
     /// Commits the link without returning the delegation, or returns `None` if no batch can carry it.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind, change};
 
@@ -23,7 +24,7 @@ impl Names {
         &self,
         flush: impl Future<Output = FsResult<()>> + Send + 'static,
     ) -> FsResult<FsResult<()>> {
-        let flushed = cancel::point(self.cx.runtime.spawn(flush)).await?;
+        let flushed = cancel::point(self.cx.runtime.spawn_boxed(flush)).await?;
         flushed.map_err(|_| Errno::IO)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use heliofs_proto::ids::Ino;
 
 use super::Names;
@@ -185,15 +186,18 @@ impl Names {
     }
 
     /// Makes files as durable as `fsync` does: with writeback, the local disk is enough.
-    async fn sync_files(&self, mut files: Vec<Arc<Inode>>) -> FsResult<()> {
-        // Their `close` has reported that there is no space.
-        files.retain(|inode| !inode.is_abandoned(&inode.lock()));
-        let unstaged = futures::stream::iter(files).map(|inode| async move {
-            (self.data.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
-        });
-        let unstaged: Vec<_> = unstaged.buffered(PARALLEL).collect().await;
-        self.commit_files(unstaged.into_iter().flatten().collect())
-            .await
+    #[inline(never)]
+    fn sync_files(&self, mut files: Vec<Arc<Inode>>) -> BoxFuture<'_, FsResult<()>> {
+        Box::pin(async move {
+            // Their `close` has reported that there is no space.
+            files.retain(|inode| !inode.is_abandoned(&inode.lock()));
+            let unstaged = futures::stream::iter(files).map(|inode| async move {
+                (self.data.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
+            });
+            let unstaged: Vec<_> = unstaged.buffered(PARALLEL).collect().await;
+            self.commit_files(unstaged.into_iter().flatten().collect())
+                .await
+        })
     }
 
     /// Uploads and commits all of these files, and returns the first error.

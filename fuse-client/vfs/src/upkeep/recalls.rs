@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::future::{join, join_all};
 use heliofs_proto::ids::Ino;
+use heliofs_proto::task::SpawnBoxed;
 use meta_client::{Recalled, Session};
 use tokio::task::JoinHandle;
 
@@ -181,7 +182,7 @@ impl Upkeep {
         self.data.seal_all_awaited(&inodes);
         let data = self.data.clone();
         let flush = async move { data.flush_many(&inodes).await };
-        self.cx.runtime.spawn(flush)
+        self.cx.runtime.spawn_boxed(flush)
     }
 
     /// Flushes until every file is taken out of `inodes` and given back, or the session has ended.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blockstore::{Bucket, CopyNews, SegmentStore, StoreError, StoreOptions};
 use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{StorageConfig, Welcome};
 use heliofs_vfs::fs::Fs;
 use meta_client::Session;
@@ -157,10 +158,10 @@ pub fn start(
 ) {
     let host = Arc::new(MountHost { fs, store, metrics });
     let copier = Copier::new(buckets, host.clone(), MOUNT_PARALLEL);
-    tokio::spawn(copier.run(Some(news), stop.clone()));
+    spawn_boxed(copier.run(Some(news), stop.clone()));
     if !interval.is_zero() {
         let checker = Checker::new(checked, host, interval);
-        tokio::spawn(checker.run(stop));
+        spawn_boxed(checker.run(stop));
     }
 }
 
@@ -174,7 +175,7 @@ pub fn count(
     stop: CancellationToken,
 ) {
     let host = Arc::new(MountHost { fs, store, metrics });
-    tokio::spawn(report_reads(bucket, host, stop));
+    spawn_boxed(report_reads(bucket, host, stop));
 }
 
 /// A worker: a session, renewed when it ends, and what was done.

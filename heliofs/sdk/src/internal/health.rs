@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use blockstore::{Bucket, StoreError, StoreOptions};
 use heliofs_cache::readiness::Readiness;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{StorageConfig, Volume, Welcome};
 use meta_client::{ErrorKind, Region, Session};
 use parking_lot::Mutex;
@@ -291,7 +292,7 @@ impl SessionHealth {
         if let Some(session) = (this.session)() {
             this.check(&session).await;
         }
-        tokio::spawn(Arc::clone(&this).run());
+        spawn_boxed(Arc::clone(&this).run());
         this
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::task::spawn_boxed;
 use meta_core::limits::CORE_LEVEL_CONDITIONS;
 use meta_core::query;
 
@@ -47,7 +48,7 @@ pub(super) async fn run(leader: Arc<Leader>) {
             if (looked..looked + every).contains(&rested) {
                 // The reaper need not wait for the next tick.
                 let (leader, volume) = (Arc::clone(&leader), Arc::clone(&volume));
-                tokio::spawn(async move {
+                spawn_boxed(async move {
                     tokio::time::sleep_until(rested.into()).await;
                     leader.hub.wake(&volume, Wake::reaper(true));
                 });
@@ -71,7 +72,7 @@ pub(super) async fn run(leader: Arc<Leader>) {
                 leader.end_session(&volume, session).await;
             }
             let leader = Arc::clone(&leader);
-            tokio::spawn(async move { leader.log_yields(&volume, false).await });
+            spawn_boxed(async move { leader.log_yields(&volume, false).await });
         }
     }
 }

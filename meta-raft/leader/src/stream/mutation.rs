@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::SessionId;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, FsError, change::Op as Change, command::Op};
 use meta_core::{Corruption, View, keys};
 use prost::Message;
@@ -194,7 +195,7 @@ impl SessionStream {
             recalled = wanted.recall(&reply.held, at);
             if asks_again {
                 let outbox = self.outbox.clone();
-                tokio::spawn(async move {
+                spawn_boxed(async move {
                     if all_returned(recalled, &outbox).await.is_ok() {
                         tokio::time::sleep(ASKS_AGAIN_WITHIN).await;
                     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::{Position, SegmentId, SessionId, VolumeId};
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, change_slot_request, local_command::Op, slot_change};
 use meta_core::{Corruption, query};
 use meta_leader::clock::now;
@@ -364,7 +365,7 @@ impl AdminService {
         };
         let (service, undo) = (self.clone(), ask.undo);
         // By itself: whoever asks may give up, and the volume be handed over all the same.
-        let demoted = tokio::spawn(async move {
+        let demoted = spawn_boxed(async move {
             let demoted = service.propose_local(Op::VolumeDemote(demote)).await;
             if let Some(stop) = stop
                 && demoted.is_ok()
@@ -476,7 +477,7 @@ impl AdminService {
                 if ask.forced {
                     // Not here: each of them is an entry of the log, and whoever asked waits only so long.
                     let (ctx, id) = (self.ctx.clone(), VolumeId(volume.id));
-                    tokio::spawn(async move {
+                    spawn_boxed(async move {
                         if let Err(found) = end_sessions_of_the_source(&ctx, id).await {
                             ctx.damage.report("the source's sessions", &found);
                         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use heliofs_proto::ids::{ClusterId, NodeId};
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::admin_client::AdminClient;
 use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::limits::{CORE_LEVEL_MAX, core_level_known};
@@ -322,7 +323,7 @@ impl RaftAdmin {
         let until = tokio::time::Instant::now() + CHANGE_WAIT;
         loop {
             let (raft, change) = (self.raft.clone(), change.clone());
-            let changed = tokio::spawn(async move { raft.change_membership(change, retain).await });
+            let changed = spawn_boxed(async move { raft.change_membership(change, retain).await });
             let changed = changed.await.map_err(|_| stopped(Fatal::Panicked))?;
             match changed.map_err(no_change) {
                 Ok(_) => return Ok(()),

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1;
@@ -102,44 +103,47 @@ impl Formation {
         cancel.run_until_cancelled(rounds).await;
     }
 
-    async fn round(&mut self) -> Result<(), AdminError> {
-        let own = self.admin.status();
-        if own.role == "leader" {
-            return self.complete(&own).await;
-        }
-        if own.nodes.iter().any(|it| it.node == own.node && it.voter) {
-            return Ok(());
-        }
-        let survey = self.survey().await;
-        let proposed = self.proposed.take();
-        let address = self.admin.address.clone();
-        match plan::next(&address, &own, &survey) {
-            Step::Wait(why) => Err(unavailable(why)),
-            Step::Found => self.found(&survey, proposed).await,
-            // The former member goes first. It counts against every quorum and can never respond.
-            Step::Remove { leader, former } => {
-                let mut client = self.admin.client(&leader).await?;
-                changed(client.remove_node(v1::RemoveNodeRequest { node: former })).await?;
-                tracing::warn!(
-                    former,
-                    "removed the node whose disk this empty one replaces"
-                );
-                Ok(())
+    #[inline(never)]
+    fn round(&mut self) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(async move {
+            let own = self.admin.status();
+            if own.role == "leader" {
+                return self.complete(&own).await;
             }
-            Step::Join { leader } => {
-                let request = v1::AddNodeRequest {
-                    node: own.node,
-                    address,
-                    moved: false,
-                };
-                let mut client = self.admin.client(&leader).await?;
-                match changed(client.add_node(request)).await?.behind {
-                    0 => tracing::info!("joined the cluster"),
-                    behind => tracing::info!(behind, "catching up with the cluster"),
+            if own.nodes.iter().any(|it| it.node == own.node && it.voter) {
+                return Ok(());
+            }
+            let survey = self.survey().await;
+            let proposed = self.proposed.take();
+            let address = self.admin.address.clone();
+            match plan::next(&address, &own, &survey) {
+                Step::Wait(why) => Err(unavailable(why)),
+                Step::Found => self.found(&survey, proposed).await,
+                // The former member goes first. It counts against every quorum and can never respond.
+                Step::Remove { leader, former } => {
+                    let mut client = self.admin.client(&leader).await?;
+                    changed(client.remove_node(v1::RemoveNodeRequest { node: former })).await?;
+                    tracing::warn!(
+                        former,
+                        "removed the node whose disk this empty one replaces"
+                    );
+                    Ok(())
                 }
-                Ok(())
+                Step::Join { leader } => {
+                    let request = v1::AddNodeRequest {
+                        node: own.node,
+                        address,
+                        moved: false,
+                    };
+                    let mut client = self.admin.client(&leader).await?;
+                    match changed(client.add_node(request)).await?.behind {
+                        0 => tracing::info!("joined the cluster"),
+                        behind => tracing::info!(behind, "catching up with the cluster"),
+                    }
+                    Ok(())
+                }
             }
-        }
+        })
     }
 
     async fn survey(&self) -> Survey {

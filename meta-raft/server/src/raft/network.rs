@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1;
 use heliofs_proto::v1::raft_transport_client::RaftTransportClient;
 use meta_transport::Dial;
@@ -389,7 +390,7 @@ impl PeerNetwork {
                 return Err(error);
             }
         };
-        tokio::spawn(async move {
+        spawn_boxed(async move {
             tokio::time::sleep(APPENDS_BEGIN_WITHIN).await;
             drop(hold);
         });

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use futures::future::BoxFuture;
+use heliofs_proto::task::spawn_boxed;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 
@@ -92,7 +93,7 @@ impl Gate {
                     let asked = Instant::now();
                     self.note(token, Known { asked, ..known });
                     let (gate, token) = (Arc::clone(self), token.to_owned());
-                    tokio::spawn(async move { gate.ask(&token).await });
+                    spawn_boxed(async move { gate.ask(&token).await });
                 }
                 Some(known.opens)
             }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use blockstore::FrameRange;
 use futures::future::poll_immediate;
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1;
 
 use super::gather::Reader;
@@ -62,7 +63,7 @@ impl Reader {
         let Some(from) = unknown_from else { return };
         // If the reader had to ask for them itself, the window would run empty first.
         let (reader, inode) = (Arc::clone(self), Arc::clone(&file.inode));
-        self.cx.runtime.spawn(async move {
+        self.cx.runtime.spawn_boxed(async move {
             if let Err(error) = reader.fetch_extents(&inode, from).await {
                 tracing::debug!(ino = inode.ino, %error, "cannot fetch extents for read-ahead");
             }

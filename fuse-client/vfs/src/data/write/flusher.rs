@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use heliofs_proto::task::SpawnBoxed;
 use tokio::sync::Semaphore;
 
 use super::stage::Stage;
@@ -109,7 +110,7 @@ impl Flusher {
                 };
                 let group = Flushing::new(inodes);
                 let flusher = self.clone();
-                self.data.cx.runtime.spawn(async move {
+                self.data.cx.runtime.spawn_boxed(async move {
                     flusher.flush_in_background(group).await;
                     drop(turn);
                 });
@@ -124,7 +125,7 @@ impl Flusher {
             && let Ok(turn) = Arc::clone(&self.relief).try_acquire_owned()
         {
             let flusher = self.clone();
-            self.data.cx.runtime.spawn(async move {
+            self.data.cx.runtime.spawn_boxed(async move {
                 flusher.relieve().await;
                 drop(turn);
             });
@@ -324,7 +325,7 @@ impl Data {
         self.seal_all_awaited(&closed);
         let data = self.clone();
         let flush = async move { data.flush_files(closed).await };
-        let flush = self.cx.runtime.spawn(flush);
+        let flush = self.cx.runtime.spawn_boxed(flush);
         match self.storage.while_data_moves(RECALL_WAIT, flush).await {
             Some(Ok(failed)) if failed.is_empty() => settled,
             _ => {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use blockstore::SegmentStore;
 use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::task::SpawnBoxed;
 use parking_lot::Mutex;
 
 use super::stage::frames;
@@ -136,7 +137,9 @@ impl LossLog {
         self.cx.metrics.lost_data(loss.cause);
         self.waiting.lock().push(loss);
         let log = self.clone();
-        self.cx.runtime.spawn(async move { log.handle().await });
+        self.cx
+            .runtime
+            .spawn_boxed(async move { log.handle().await });
     }
 
     /// The mount ends without having flushed these files. Returns when all losses are logged and

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use heliofs_proto::task::SpawnBoxed;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -102,7 +103,7 @@ impl Uploader {
     pub(super) fn pack(self: &Arc<Self>) {
         while let Some((parts, full)) = self.packer.next(self.cx.options.segment_bytes) {
             let uploader = self.clone();
-            self.cx.runtime.spawn(async move {
+            self.cx.runtime.spawn_boxed(async move {
                 uploader.upload_packed(parts).await;
                 if !full {
                     uploader.packer.go_on();
@@ -113,7 +114,7 @@ impl Uploader {
         }
         if self.packer.needs_timer() {
             let uploader = self.clone();
-            self.cx.runtime.spawn(async move {
+            self.cx.runtime.spawn_boxed(async move {
                 tokio::time::sleep(PATIENCE).await;
                 uploader.packer.timer_ended();
                 uploader.pack();

@@ -6,6 +6,7 @@ use blockstore::Kind;
 use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
+use heliofs_proto::task::SpawnBoxed;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Semaphore, watch};
 
@@ -175,7 +176,7 @@ impl Data {
                 let memory = self.cx.coherence.budget.upload(memory);
                 let (sender, receiver) = watch::channel(None);
                 let (data, inode) = (self.clone(), inode.clone());
-                self.cx.runtime.spawn(async move {
+                self.cx.runtime.spawn_boxed(async move {
                     // Before its bytes are copied into a segment. What is not wanted any more keeps no record.
                     let turn = tokio::select! {
                         turn = data.uploader.upload_turns.acquire() => turn,

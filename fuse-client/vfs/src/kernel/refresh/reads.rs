@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, select_all};
+use heliofs_proto::task::SpawnBoxed;
 use tokio::time::{sleep, timeout};
 
 use super::{Failure, Offer, Purpose, Refresher};
@@ -120,7 +121,7 @@ impl Refresher {
             // finds nothing to change, and reports the size.
             let probes = resizing.map(|resizing| {
                 let this = self.clone();
-                self.cx.runtime.spawn(async move {
+                self.cx.runtime.spawn_boxed(async move {
                     let probed = this.probe(ino, Purpose::Offer, Some(offer)).await;
                     this.view(ino, |view| view.doubt());
                     drop(resizing);

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use blockstore::{Bucket, CopyNews, SegmentStore, StoreOptions};
 use heliofs_cache::Group;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{StorageConfig, Welcome};
 use heliofs_vfs::Fs;
 use meta_client::Arrival;
@@ -290,15 +291,15 @@ impl Home {
         let stop = mounted.leaving.clone();
         if self.config.background_jobs {
             let settle = near::settle(Arc::downgrade(fs), opened.store.clone());
-            tokio::spawn(stop.clone().run_until_cancelled_owned(settle));
+            spawn_boxed(stop.clone().run_until_cancelled_owned(settle));
         }
-        tokio::spawn(epochs::tell(
+        spawn_boxed(epochs::tell(
             Arc::downgrade(fs),
             opened.store.clone(),
             stop.clone(),
         ));
         let served = Arc::downgrade(fs);
-        tokio::spawn(readdress::follow(
+        spawn_boxed(readdress::follow(
             move || served.upgrade().map(|fs| fs.session()),
             self.access.clone(),
             opened.reaches(),
@@ -307,7 +308,7 @@ impl Home {
             stop.clone(),
         ));
         if let Some(replica) = opened.replica {
-            tokio::spawn(stop.run_until_cancelled_owned(replica.run()));
+            spawn_boxed(stop.run_until_cancelled_owned(replica.run()));
         }
         let Some(news) = opened.news else { return };
         if opened.welcome.read_only && opened.welcome.mirror && self.config.background_jobs {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blockstore::SegmentStore;
 use heliofs_cache::{Choice, Credentials, Group, NamedGroup, dirty};
+use heliofs_proto::task::spawn_boxed;
 use heliofs_vfs::Fs;
 use meta_client::Region;
 use meta_client::regions::RegionSet;
@@ -92,7 +93,7 @@ impl Config {
             group.explain("--read-from");
         } else if members.is_empty() {
             let follow = follow(Arc::clone(location), Arc::clone(&group));
-            tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
+            spawn_boxed(stop.clone().run_until_cancelled_owned(follow));
         } else {
             group.set_members(members);
             group.explain("--proxy-group");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, transfer_snapshot_request::Step};
 use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -61,7 +62,7 @@ impl Incoming {
     /// Runs a step to its end even if the caller hangs up. Otherwise its write could outlive the
     /// lock, and change a block that the next transfer has already verified.
     pub(crate) async fn step(&self, from: u64, request: v1::TransferSnapshotRequest) -> Outcome {
-        let task = tokio::spawn(self.clone().perform(from, request));
+        let task = spawn_boxed(self.clone().perform(from, request));
         task.await.map_err(internal)?
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use heliofs_proto::ids::{NodeId, VolumeId};
+use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1;
 use meta_core::{Corruption, invariants, query};
 use parking_lot::{FairMutex, FairMutexGuard, Mutex};
@@ -78,7 +79,7 @@ pub(super) async fn poll(
 fn start(ctx: &Context, owner: Owner) -> Arc<Check> {
     let check = Arc::new(Check::new());
     CHECKS.lock().insert(owner, Arc::clone(&check));
-    tokio::spawn(supervise(
+    spawn_boxed(supervise(
         ctx.state.clone(),
         ctx.leadership.clone(),
         owner,

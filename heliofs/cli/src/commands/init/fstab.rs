@@ -1,0 +1,232 @@
+//! `heliofs init fstab`: the line that mounts a volume at boot.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use clap::{Args, Parser};
+use meta_client::url::parse_list;
+
+use super::Report;
+use super::creds::TOKEN;
+use super::place::Place;
+use crate::cli::{Cli, Command};
+use crate::locate::saved;
+use crate::show::failure::{Failure, Outcome};
+
+const FSTAB: &str = "/etc/fstab";
+
+/// What systemd calls our type, and what the kernel does.
+const TYPES: [&str; 2] = ["heliofs", "fuse.heliofs"];
+
+/// Without the first systemd mounts before there is a network; without the second a boot waits for the volume.
+const AT_BOOT: [&str; 2] = ["_netdev", "nofail"];
+
+/// Which volume where.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// helio://HOST[,HOST…]/VOLUME, or a name that root has saved with `heliofs auth`.
+    #[arg(value_name = "META-URL")]
+    url: String,
+    /// The mount point.
+    directory: String,
+    /// Additional mount options, separated by commas, such as cache-size=50G or
+    /// x-systemd.automount.
+    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
+    options: Vec<String>,
+    /// Add the entry to fstab. It replaces an existing heliofs entry for the same mount point.
+    #[arg(long)]
+    write: bool,
+    #[command(flatten)]
+    place: Place,
+}
+
+impl Options {
+    /// Errors: what would fail at boot.
+    fn check(&self) -> Outcome {
+        if !self.directory.starts_with('/') || self.directory.trim_end_matches('/').is_empty() {
+            return Err(
+                Failure::usage(format!("`{}` is not a valid mount point", self.directory))
+                    .hint("use an absolute path, such as /photos"),
+            );
+        }
+        if !self.place.is_this_machine() || saved::find(&self.url)?.is_none() {
+            for url in parse_list(&self.url)? {
+                url.require_volume()?;
+            }
+        }
+        let options = self.options.join(",");
+        let typed = [
+            "heliofs",
+            "mount",
+            &self.url,
+            &self.directory,
+            "-o",
+            &options,
+        ];
+        match Cli::try_parse_from(typed).map(|cli| cli.command) {
+            Ok(Command::Mount(mut mount)) => mount.take_options(&[]),
+            _ => Err(Failure::usage(format!(
+                "`{options}` is not a valid mount option"
+            ))),
+        }
+    }
+
+    fn line(&self) -> String {
+        let given = self.options.iter().map(String::as_str);
+        let given = given.filter(|it| !it.is_empty() && !AT_BOOT.contains(it));
+        let options: Vec<&str> = AT_BOOT.into_iter().chain(given).collect();
+        let fields = [
+            self.url.as_str(),
+            directory_of(&self.directory),
+            &options.join(","),
+        ]
+        .map(escape);
+        let [url, directory, options] = fields;
+        format!("{url}  {directory}  heliofs  {options}  0  0")
+    }
+}
+
+fn directory_of(typed: &str) -> &str {
+    typed.trim_end_matches('/')
+}
+
+/// Source: fstab(5); libmount reads octal numbers of all bytes.
+fn escape(field: &str) -> String {
+    let escape = |letter: char| match letter {
+        ' ' | '\t' | '\n' | '\\' => format!("\\{:03o}", u32::from(letter)),
+        other => other.to_string(),
+    };
+    field.chars().map(escape).collect()
+}
+
+/// A whole fstab with a line more.
+#[derive(Debug, PartialEq)]
+struct Merged {
+    text: Vec<u8>,
+    /// Lines of ours that it had for the directory.
+    replaced: Vec<String>,
+}
+
+/// Errors: a line of another type that mounts something at the same place.
+fn merge(before: &[u8], line: &str) -> Result<Merged, String> {
+    let place = line.split_whitespace().nth(1);
+    let (mut text, mut replaced) = (Vec::new(), Vec::new());
+    for old in before.split_inclusive(|byte| *byte == b'\n') {
+        let shown = String::from_utf8_lossy(old);
+        let shown = shown.trim();
+        let fields: Vec<&str> = shown.split_whitespace().collect();
+        let is_comment = shown.starts_with('#');
+        if is_comment || fields.get(1).map(|it| directory_of(it)) != place {
+            text.extend_from_slice(old);
+            continue;
+        }
+        if !fields.get(2).is_some_and(|kind| TYPES.contains(kind)) {
+            return Err(shown.to_owned());
+        }
+        if replaced.is_empty() {
+            text.extend_from_slice(line.as_bytes());
+            text.push(b'\n');
+        }
+        replaced.push(shown.to_owned());
+    }
+    if replaced.is_empty() {
+        if text.last().is_some_and(|last| *last != b'\n') {
+            text.push(b'\n');
+        }
+        text.extend_from_slice(line.as_bytes());
+        text.push(b'\n');
+    }
+    Ok(Merged { text, replaced })
+}
+
+pub(super) fn run(options: &Options) -> Outcome<Report> {
+    options.check()?;
+    let (place, line) = (&options.place, options.line());
+    let mut report = Report::default();
+    if !options.write {
+        report.done.push(line);
+        return Ok(report);
+    }
+    let before = place.read(FSTAB)?.unwrap_or_default();
+    if before.contains(&0) {
+        return Err(
+            Failure::new("fstab is not plain text, and mount(8) cannot read it")
+                .hint("save it again as UTF-8"),
+        );
+    }
+    let merged = merge(&before, &line).map_err(|other| {
+        Failure::new(format!(
+            "fstab already has an entry for this mount point: {other}"
+        ))
+        .hint("choose another directory, or remove that line")
+    })?;
+    let file = place.at(FSTAB);
+    let found = fs::symlink_metadata(&file).ok();
+    if found.as_ref().is_some_and(fs::Metadata::is_symlink) {
+        return Err(Failure::new(format!("{} is a symbolic link", file.display())).hint(
+            "another tool probably manages it; run this command without --write and add the entry there",
+        ));
+    }
+    let mode = found.map_or(0o644, |found| found.permissions().mode() & 0o7777);
+    place.replace(FSTAB, &merged.text, mode, None, &mut report)?;
+    if merged.text != before {
+        let replaced = merged.replaced.iter();
+        report.done.extend(replaced.map(|old| format!("- {old}")));
+        report.done.push(format!("+ {line}"));
+    }
+    place.link_helpers(&mut report)?;
+    let has_token = options
+        .options
+        .iter()
+        .any(|it| it.starts_with("token-file="));
+    let is_saved = !options.url.starts_with("helio://");
+    if !has_token && !is_saved && place.read(TOKEN)?.is_none() {
+        let creds = format!("heliofs init creds mount{}", place.flag());
+        report.next.push(creds);
+    }
+    if place.is_this_machine() {
+        let directory = &options.directory;
+        report.next.push(format!(
+            "mkdir -p '{directory}' && systemctl daemon-reload && mount '{directory}'"
+        ));
+    }
+    Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINE: &str = "helio://a/v  /photos  heliofs  _netdev,nofail  0  0";
+
+    fn merged(before: &str) -> (String, usize) {
+        let merged = merge(before.as_bytes(), LINE).unwrap();
+        (
+            String::from_utf8(merged.text).unwrap(),
+            merged.replaced.len(),
+        )
+    }
+
+    #[test]
+    fn a_line_is_added_once_and_all_others_stay_as_they_are() {
+        let others = "# /photos\r\nUUID=1 / ext4\tdefaults 0 1\r\n\n  /dev/sdb none swap sw";
+        let (added, replaced) = merged(others);
+        assert_eq!(
+            (added.as_str(), replaced),
+            (&*format!("{others}\n{LINE}\n"), 0)
+        );
+        assert_eq!(merged(&added), (added.clone(), 1));
+        let older = "helio://old/v /photos/ heliofs ro 0 0\n";
+        let twice = format!("# first\n{older}proc /proc proc\n{older}");
+        let once = format!("# first\n{LINE}\nproc /proc proc\n");
+        assert_eq!(merged(&twice), (once, 2));
+        assert_eq!(merged(""), (format!("{LINE}\n"), 0));
+        let foreign = "server:/photos /photos nfs defaults 0 0";
+        assert_eq!(merge(foreign.as_bytes(), LINE), Err(foreign.to_owned()));
+    }
+
+    #[test]
+    fn blanks_in_names_don_t_end_a_field() {
+        assert_eq!(escape("/my photos\\x"), "/my\\040photos\\134x");
+    }
+}
