@@ -20,6 +20,11 @@ step() { printf '\n\033[1m==> %s\033[0m\n' "$*"; }
 note() { printf '    %s\n' "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
+need_mounts() {
+    local why
+    why=$("$REPO/scripts/can-mount") || fail "this needs FUSE mounts, so run it as root on a host or in a privileged container: $why"
+}
+
 # A scratch directory on disk (not tmpfs: nodes must really sync), removed by cleanup.
 make_work() { WORK=$(mktemp -d "${HELIOFS_SCRATCH:-${TMPDIR:-/tmp}}/heliofs-$1.XXXXXX"); }
 
@@ -71,6 +76,16 @@ forget() {
     local kept=() pid
     for pid in "${PIDS[@]}"; do [[ $pid == "$1" ]] || kept+=("$pid"); done
     PIDS=("${kept[@]}")
+}
+
+# crash PID…: kills processes that were started here.
+crash() {
+    local pid
+    for pid; do
+        kill -KILL "$pid" 2>/dev/null || true
+        wait "$pid" 2>/dev/null || true
+        forget "$pid"
+    done
 }
 
 # Ports that were free a moment ago, one a line; all are held while they are chosen, so none comes twice.
@@ -154,9 +169,7 @@ form_cluster() {
 wipe_cluster() {
     local id
     for id in 1 2 3; do
-        kill -KILL "${NODE_PID[id]}"
-        wait "${NODE_PID[id]}" 2>/dev/null || true
-        forget "${NODE_PID[id]}"
+        crash "${NODE_PID[id]}"
         rm -r "${WORK:?}/${REGION:-}node-$id"
     done
     form_cluster >/dev/null
@@ -205,6 +218,15 @@ relay_region() {
     FAR_META=helio://$(IFS=,; echo "${peers[*]}")
     relay s3 "${S3_URL##*:}"
     FAR_S3=http://$RELAYED
+}
+
+# start_mirror_region VOLUME: a mirror with a replica bucket across the link. META_URL and S3_URL then name that region.
+start_mirror_region() {
+    relay_region
+    S3_NAME=mirror-s3 start_s3
+    REGION=mirror- HELIOFS_META_FLAGS="--mirror-of $FAR_META" start_cluster
+    wait_for 60 "the mirror's first copy of the metadata" "$HELIOFS" mirror wait "$META_URL" "$1" 0:1
+    ACCESS_KEY=$S3_ACCESS SECRET_KEY=$S3_SECRET "$HELIOFS" mirror bucket "$META_URL" "$1" --bucket "$S3_URL/$1-mirror"
 }
 
 # mount_volume NAME DIRECTORY CACHE [FLAG…]: in the foreground of a recorded process ($MOUNT_PID), so that cleanup can end it
@@ -295,8 +317,8 @@ build() {
 # build_for_tests [FLAG OF CARGO]…: the programs of `make test`, for runs that measure nothing. Sets HELIOFS and LOAD.
 build_for_tests() {
     [[ -z $GIVEN ]] || return 0
-    # With the examples, dependencies get the features that tests give them, and do not compile a second time.
-    (cd "$REPO" && cargo build --locked --workspace --bins --examples "$@")
+    # With any example, dependencies get the features that tests give them, and do not compile a second time.
+    (cd "$REPO" && cargo build --locked --workspace --bin heliofs --bin heliofs-load --example checksum_cost "$@")
     HELIOFS=$CARGO_TARGET_DIR/debug/heliofs
     LOAD=$CARGO_TARGET_DIR/debug/heliofs-load
 }
