@@ -6,11 +6,11 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/tools
 # Separately, so that the harness tests exactly what users install.
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
-COMMON := demo build install package test test-chaos lint docs semver model bench help-all
+COMMON := demo build install package test test-all test-chaos lint docs semver model bench help-all
 FORMAT_HELP := sed -E 's/^([a-z-]+):.*\#\# (.*)/  make \1\t\2/' | expand -t 24
 
 .DEFAULT_GOAL := help
-.PHONY: bench-fleet wheel test-python bench-python help help-all build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: bench-fleet wheel test-python bench-python help help-all build demo demo-edge test test-all test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## List the common targets
 	@for target in $(COMMON); do grep -h "^$$target:.*## " $(MAKEFILE_LIST); done | $(FORMAT_HELP)
@@ -24,13 +24,16 @@ demo: ## Show a cluster surviving a leader failure, a recovery and a regional fa
 demo-edge: ## Show mounts 100 ms from their bucket sharing a proxy cache
 	@scripts/demo-edge
 
-test: ## Run the test suite as root (ONLY=mount::locks selects tests)
+test: ## Run the first tier of tests, which covers every main feature (ONLY=mount::locks selects any tests)
+	@$(if $(ONLY),scripts/test $(ONLY),scripts/test --first-tier)
+
+test-all: ## Run both tiers of tests, as root
 	@scripts/test $(ONLY)
 
 test-chaos: ## Run the fault injection tests, which need an idle machine
 	@scripts/test --chaos
 
-test-long: ## The soak and scale tests at full length; `make test` runs short versions of them
+test-long: ## The soak and scale tests at full length; `make test-all` runs short versions of them
 	@scripts/test --long
 
 test-kernels: ## The differential workload and the hand-off tests on Debian's Linux 6.1 and 6.12, emulated; KERNELS=6.1, SHORT=1, SEED=N
@@ -52,6 +55,7 @@ install: build ## Build and install under PREFIX (default /usr/local)
 
 package: ## Build a Debian package, an RPM and a tarball in dist/ (HELIOFS=PROGRAM skips the build)
 	@scripts/setup package
+	$(if $(HELIOFS),,@scripts/setup build)
 	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
 	@packaging/package $(if $(LOCAL),--local) $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
 

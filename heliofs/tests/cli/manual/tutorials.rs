@@ -118,6 +118,32 @@ fn the_getting_started_page_works_as_printed() {
     assert!(finished.home().join(".local/share/heliofs/meta").is_dir());
 }
 
+/// The reader has just run `make install`, and the checkout has a directory named `heliofs`.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_readme_mounts_a_volume_from_within_the_checkout() {
+    let readme = fs::read_to_string(repository().join("README.md")).unwrap();
+    let line = readme.lines().find(|it| it.starts_with("heliofs up"));
+    let command = line.unwrap().split('#').next().unwrap();
+    let page = format!(
+        r#"```sh
+mkdir -p checkout/heliofs/src && cd checkout
+heliofs up 2>&1 | grep -e '--mount DIR'
+{command} >~/.said &
+until grep -s 'mounted at' ~/.said; do kill -0 $!; sleep 0.1; done
+volume=$(sed -n 's/^heliofs is mounted at //p' ~/.said)
+echo stored >"$volume/file" && cat "$volume/file"
+kill $! && wait $!
+```
+```text
+stored
+```
+"#
+    );
+    let finished = follow(&page).unwrap_or_else(|why| panic!("{why}"));
+    assert_eq!(finished.visible_files(), ["checkout"]);
+}
+
 #[test]
 #[ignore = "needs root and FUSE"]
 fn the_failover_runbook_works_as_printed() {
