@@ -40,9 +40,15 @@ impl Revoked {
         }
     }
 
-    pub(super) fn extend(&mut self, mut tokens: Vec<AdminObject>) {
+    /// Adds the revocations of a catalog. They count as older than those that this node has seen,
+    /// which may not be in any catalog yet.
+    pub(super) fn inherit(&mut self, tokens: Vec<AdminObject>) {
+        self.insert(0, tokens);
+    }
+
+    fn insert(&mut self, at: usize, mut tokens: Vec<AdminObject>) {
         tokens.retain(|it| !self.tokens.contains(it));
-        self.tokens.extend(tokens);
+        self.tokens.splice(at..at, tokens);
         self.tokens
             .drain(..self.tokens.len().saturating_sub(REVOKED_MAX));
     }
@@ -55,7 +61,7 @@ impl Revoked {
         let gone = before
             .all()
             .filter(|it| hash(it).is_some_and(|it| !left.contains(it)));
-        self.extend(gone.cloned().collect());
+        self.insert(self.tokens.len(), gone.cloned().collect());
         &self.tokens
     }
 }
@@ -114,4 +120,24 @@ fn is_copy(object: &AdminObject, revoked: &AdminObject) -> bool {
     hash(object) == hash(revoked)
         && object.created == revoked.created
         && object.revision <= revoked.revision
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_catalog_does_not_displace_a_revocation_that_it_lacks() {
+        let token = |number: usize| AdminObject {
+            name: number.to_string(),
+            ..AdminObject::default()
+        };
+        let mut revoked = Revoked::new(tokio::sync::watch::channel(Arc::default()).1);
+        revoked.tokens.push(token(REVOKED_MAX));
+        revoked.inherit((0..REVOKED_MAX).map(token).collect());
+        assert_eq!(
+            revoked.update(),
+            Vec::from_iter((1..=REVOKED_MAX).map(token))
+        );
+    }
 }

@@ -145,7 +145,7 @@ impl<'a> Writer<'a> {
         let index = archive.list().await?;
         // The catalog of a newer state must not be replaced.
         let revoked = revocations::repeat(term, &archive, &index).await?;
-        term.revoked.lock().extend(revoked);
+        term.revoked.lock().inherit(revoked);
         term.expect_current(job, &archive, &index).await?;
         let version = index.catalogs().next_back().unwrap_or_default();
         // This leader's own clock may be the wrong one.
