@@ -49,7 +49,9 @@ build: ## Build the optimized binary
 	@scripts/setup build
 	cargo build --release --locked -p heliofs
 
-install: build ## Build and install under PREFIX (default /usr/local)
+install: ## Build and install under PREFIX (default /usr/local)
+	@[[ -n '$(DESTDIR)' || -w /sbin ]] || { echo "error: make install needs root; make build does not" >&2; exit 1; }
+	@$(MAKE) --no-print-directory build
 	@folder=$$(mktemp -d) && packaging/assemble $(CARGO_TARGET_DIR)/release/heliofs $$folder && \
 		PREFIX=$(PREFIX) DESTDIR=$(DESTDIR) $$folder/install.sh && rm -r $$folder
 

@@ -7,6 +7,7 @@ import asyncio
 import hashlib
 import importlib
 import os
+import signal
 import sys
 from pathlib import Path
 
@@ -33,6 +34,7 @@ async def unpack(directory: Path, pins: list[str]) -> None:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
     status = 0
     try:
         asyncio.run(unpack(Path(sys.argv[1]), sys.argv[2:]))

@@ -20,11 +20,6 @@ step() { printf '\n\033[1m==> %s\033[0m\n' "$*"; }
 note() { printf '    %s\n' "$*"; }
 fail() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
-need_mounts() {
-    local why
-    why=$("$REPO/scripts/can-mount") || fail "this needs FUSE mounts, so run it as root on a host or in a privileged container: $why"
-}
-
 # A scratch directory on disk (not tmpfs: nodes must really sync), removed by cleanup.
 make_work() { WORK=$(mktemp -d "${HELIOFS_SCRATCH:-${TMPDIR:-/tmp}}/heliofs-$1.XXXXXX"); }
 
@@ -130,7 +125,7 @@ start_s3() {
 {"identities":[{"name":"demo","credentials":[{"accessKey":"$S3_ACCESS","secretKey":"$S3_SECRET"}],
  "actions":["Admin","Read","Write","List","Tagging"]}]}
 JSON
-    start "$name" "$WEED" server -dir="$WORK/$name" -ip=127.0.0.1 -ip.bind=127.0.0.1 \
+    TMPDIR=$WORK start "$name" "$WEED" server -dir="$WORK/$name" -ip=127.0.0.1 -ip.bind=127.0.0.1 \
         -master.port="${ports[0]}" -master.port.grpc="${ports[1]}" -master.volumeSizeLimitMB=1024 -master.telemetry=false \
         -volume.port="${ports[2]}" -volume.port.grpc="${ports[3]}" -volume.max=100 \
         -filer -filer.port="${ports[4]}" -filer.port.grpc="${ports[5]}" \
