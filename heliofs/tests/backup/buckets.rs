@@ -80,7 +80,7 @@ fn an_idle_encrypted_volume_gets_a_checkpoint_beside_the_locked_parts_of_an_inte
 fn the_leader_records_a_floor_and_a_recovery_lists_from_there() {
     let mut cluster = one_node();
     cluster.format_file(VOLUME, &[]);
-    let mount = Mount::of(&cluster, VOLUME, &["--dir-sync"]);
+    let mount = cluster.mount(VOLUME);
     for number in 0..1000 {
         fs::create_dir(mount.join(number.to_string())).unwrap();
     }

@@ -158,7 +158,7 @@ fn an_unreachable_backup_stops_no_write_and_the_two_histories_are_never_joined()
 #[ignore = "needs root and FUSE"]
 fn a_mounted_volume_is_rolled_back_and_forward_again_in_its_own_cluster() {
     let cluster = backed_up();
-    let mount = cluster.mount(VOLUME);
+    let mount = cluster.mount_deferred(VOLUME);
     // Neither change is synced, and both must reach the backup.
     let mut open = fs::File::create(mount.join("a")).unwrap();
     open.write_all(b"ransom").unwrap();

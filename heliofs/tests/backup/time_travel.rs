@@ -41,7 +41,7 @@ fn fifty_marks_restore_byte_for_byte_across_a_leader_change_and_a_promotion() {
     );
     catch_up(&source, &mirror, VOLUME);
     let regions = [(&source, VOLUME), (&mirror, VOLUME)];
-    let mount = Mount::of_all(&regions, &["--compact-interval", "1s"]);
+    let mount = Mount::of_all(&regions, &["--deferred", "--compact-interval", "1s"]);
     let [marked, busy] = ["marked", "busy"].map(|name| mount.join(name));
     fs::create_dir(&marked).unwrap();
     fs::create_dir(&busy).unwrap();

@@ -77,6 +77,7 @@ fn mode(path: &Path) -> u32 {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_name_stands_for_the_url_the_token_and_the_keys_of_both_buckets() {
+    support::always_upload();
     support::need_root_and_fuse();
     let s3 = S3::start();
     let source = Cluster::with_dirs(1, |_, _| None, &[]);

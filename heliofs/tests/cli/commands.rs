@@ -28,7 +28,7 @@ fn a_volume_from_format_to_destroy() {
         "status shows the secret key"
     );
 
-    let mount = cluster.mount("life");
+    let mount = cluster.mount_deferred("life");
     fs::create_dir_all(mount.join("tree/deep")).unwrap();
     fs::write(mount.join("tree/deep/large"), vec![1; 300_000]).unwrap();
     fs::write(mount.join("tree/small"), "text").unwrap();

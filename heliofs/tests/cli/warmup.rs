@@ -18,7 +18,7 @@ fn what_was_warmed_up_is_read_without_the_bucket() {
     cluster.format_file("warm", &["--compress", "lz4"]);
     let bucket = cluster.directory.join("bucket/warm");
     let data = support::data::compressible(6_000_000, 0);
-    let mount = cluster.mount("warm");
+    let mount = cluster.mount_deferred("warm");
     fs::create_dir_all(mount.join("dir/deep")).unwrap();
     fs::write(mount.join("dir/large"), &data).unwrap();
     fs::hard_link(mount.join("dir/large"), mount.join("dir/deep/again")).unwrap();

@@ -31,7 +31,10 @@ fn lsof_names_who_has_a_file_open_or_locked() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("used", &[]);
     let url = cluster.volume_url("used");
-    let (a, b) = (cluster.mount("used"), cluster.mount("used"));
+    let (a, b) = (
+        cluster.mount_deferred("used"),
+        cluster.mount_deferred("used"),
+    );
     fs::create_dir(a.join("dir")).unwrap();
     store(&a.join("dir/locked"), b"x");
     store(&a.join("dir/read"), b"x");

@@ -166,7 +166,7 @@ fn a_file_of_the_volume_comes_before_the_access_log() {
 fn the_changelog_names_the_user_and_the_mount_of_a_change() {
     let (cluster, first) = shared("told", &[]);
     as_user(&first.join("shared"), "echo 1 > one; sync one; rm one");
-    let second = cluster.mount("told");
+    let second = cluster.mount_deferred("told");
     as_user(
         &second.join("shared"),
         "mkdir two; echo 2 > two/file; sync two/file",

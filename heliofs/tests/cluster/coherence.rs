@@ -25,7 +25,7 @@ struct Two {
 
 /// The kernel makes further requests for an ordinary user, and root takes its own path in `create`.
 fn as_root_and_as_user(volume: &str) -> impl Iterator<Item = Two> {
-    [0, 65534].into_iter().map(|user| two(volume, user))
+    [0, 65534].into_iter().map(|user| two(volume, user, &[]))
 }
 
 /// How often a race is repeated: a tenth of `long` in `make test-all`.
@@ -33,10 +33,10 @@ fn turns(long: u64) -> u64 {
     support::short_or_long(long / 10, long)
 }
 
-fn two(volume: &str, user: u32) -> Two {
+fn two(volume: &str, user: u32, flags: &[&str]) -> Two {
     let cluster = Cluster::start();
     cluster.format_file(volume, &[]);
-    let (a, b) = (cluster.mount(volume), cluster.mount(volume));
+    let [a, b] = [(); 2].map(|()| Mount::of(&cluster, volume, flags));
     open_to_all(&[&a, &b]);
     Two {
         _user: User::with_id(user),
@@ -265,7 +265,8 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_name_that_is_moved_away_and_back_while_it_is_listed_is_listed_once() {
-    for two in as_root_and_as_user("listed-once") {
+    for user in [0, 65534] {
+        let two = two("listed-once", user, &["--deferred"]);
         let (here, there) = (two.a.join("d"), two.b.join("d"));
         fs::create_dir(&here).unwrap();
         // More than one system call returns.

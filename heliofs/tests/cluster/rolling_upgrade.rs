@@ -168,7 +168,7 @@ fn a_volume_gets_the_new_level_by_itself_when_the_last_node_and_mirror_know_it()
             (level(source, volume) == u64::from(CORE_LEVEL_MAX)).then_some(())
         });
     };
-    let mount = source.mount("rolled");
+    let mount = source.mount_deferred("rolled");
     source.flags.clear();
     for node in [0, 1] {
         restart(&mut source, node, false);

@@ -28,7 +28,7 @@ fn full_disks_refuse_what_is_new_and_go_on_when_there_is_room() {
     let place = |id: u64, _: &Path| Some(disks[id as usize - 1].path().join("node"));
     let cluster = Cluster::with_dirs(3, place, &[]);
     cluster.format_file("room", &[]);
-    let mount = cluster.mount("room");
+    let mount = cluster.mount_deferred("room");
     for index in 0..20 {
         let mut file = File::create(mount.join(format!("old-{index}"))).unwrap();
         file.write_all(b"old").unwrap();

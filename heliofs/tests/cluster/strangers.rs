@@ -30,6 +30,7 @@ struct Caller(&'static str, Option<PathBuf>, bool, String);
 
 impl Servers {
     fn start() -> Self {
+        crate::support::always_upload();
         let (mut edge, folder) = (Edge::start(Duration::ZERO), scratch());
         let mount = edge.cluster.mount(VOLUME);
         fs::create_dir(mount.join("bucket")).unwrap();

@@ -77,7 +77,7 @@ fn a_mount_whose_token_is_revoked_keeps_its_data_until_it_has_another() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file(VOLUME, &[]);
     let file = token(&cluster, "first", &[VOLUME]);
-    let mount = Mount::with_token(&cluster, VOLUME, &file, &[]);
+    let mount = Mount::with_token(&cluster, VOLUME, &file, &["--deferred"]);
     fs::write(mount.join("stored"), "stored").unwrap();
     let mut held = File::create(mount.join("held")).unwrap();
     held.write_all(b"before").unwrap();

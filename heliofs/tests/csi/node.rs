@@ -479,7 +479,7 @@ fn a_pod_ends_although_others_keep_its_mount_open_or_the_cluster_is_down() {
     cluster.format_file(VOLUME, &[]);
     let (node, admin) = (Node::start(), secrets(&cluster, &cluster.token_file));
     let request = csi::PublishRequest {
-        volume_capability: Some(capability(&["flush-age=60s"], "")),
+        volume_capability: Some(capability(&["deferred", "flush-age=60s"], "")),
         ..node.publication(VOLUME, "pod", &admin)
     };
     let pod = node.publish(request.clone()).unwrap();

@@ -614,7 +614,7 @@ fn a_lease_is_not_returned_without_its_data_while_the_volume_is_read_only() {
     let never = ["--flush-age", "60s"];
     let monitor = Monitor::on_free_port();
     let (one, two) = (
-        support::Mount::of(&source, "fenced", &[&never[..], &monitor.flags()].concat()),
+        support::Mount::deferred(&source, "fenced", &[&never[..], &monitor.flags()].concat()),
         support::Mount::of(&source, "fenced", &never),
     );
     let content = vec![6; 200_000];

@@ -541,7 +541,7 @@ fn a_tree_is_equal_at_the_mirror_once_its_token_was_waited_for() {
 fn the_changelog_is_packed_on_its_way() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("packed", &[]);
-    let mount = source.mount("packed");
+    let mount = source.mount_deferred("packed");
     let relay = Relay::start(&source.nodes[0].address(), Duration::ZERO);
     let url = format!("helio://{}", relay.address());
     let mirror = mirror_of(&source, &url, 1, &[]);

@@ -92,7 +92,7 @@ fn what_a_paused_mirror_had_heard_of_is_counted_exactly() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file(VOLUME, &[]);
     let mirror = mirror_of(&source, &source.url(), 1, &["--mirror-name", "east"]);
-    let mount = source.mount(VOLUME);
+    let mount = source.mount_deferred(VOLUME);
     write_synced(&mount.join("before"), 1, 30_000);
     fs::create_dir(mount.join("below")).unwrap();
     write_synced(&mount.join("below/cut"), 2, 30_000);

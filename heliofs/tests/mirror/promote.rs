@@ -144,7 +144,7 @@ fn files_that_were_closed_before_a_planned_promotion_are_whole_at_the_new_source
     source.format_file("closed", &[]);
     let mirror = mirror_of(&source, &source.url(), 1, &[]);
     // By itself it stores nothing before the test is over.
-    let mount = Mount::of(&source, "closed", &["--flush-age", "60s"]);
+    let mount = Mount::deferred(&source, "closed", &["--flush-age", "60s"]);
     catch_up(&source, &mirror, "closed");
     // Under the leases of files in a directory that others know, and under that of one that they don't.
     fs::create_dir(mount.join("small")).unwrap();
@@ -175,7 +175,7 @@ fn a_mount_that_can_t_store_its_data_is_named_and_holds_a_planned_promotion_up()
     source.format_file("held", &[]);
     let mirror = mirror_of(&source, &source.url(), 1, &[]);
     let flags = ["--flush-age", "60s", "--io-timeout", "1s"];
-    let mount = Mount::of(&source, "held", &flags);
+    let mount = Mount::deferred(&source, "held", &flags);
     catch_up(&source, &mirror, "held");
     let far = mirror.volume_url("held");
     let promote = ["mirror", "promote", &far, "--timeout"];
@@ -432,7 +432,7 @@ fn a_mount_that_follows_takes_changes_once_the_mirror_is_promoted() {
     let mirror = mirror_of(&source, &source.url(), 1, &[]);
     catch_up(&source, &mirror, "follows");
     let flags = ["--follow-promotion", "--compact-interval", "500ms"];
-    let there = Mount::of(&mirror, "follows", &flags);
+    let there = Mount::deferred(&mirror, "follows", &flags);
     assert_eq!(fs::read(there.join("old")).unwrap(), vec![3; 50_000]);
     let refused = |outcome: std::io::Result<()>| {
         let error = outcome.unwrap_err();

@@ -67,7 +67,7 @@ fn a_source_that_dies_while_a_copy_is_loaded_costs_nothing_that_was_there() {
     let link = Relay::start(&source.nodes[0].address(), Duration::ZERO);
     let through = format!("helio://{}", link.address());
     let mut mirror = mirror_of(&source, &through, 3, &["--mirror-name", "east"]);
-    let mount = source.mount(VOLUME);
+    let mount = source.mount_deferred(VOLUME);
     let mut rng = rand::rngs::SmallRng::seed_from_u64(1);
     let (files, file_bytes) = small_files();
     for n in 0..files {

@@ -123,7 +123,7 @@ fn repack(format: &[&str], mount_flags: &[&str]) {
     let regions = Regions::start(format);
     let mut flags = vec!["--no-bgjob", "--flush-age", "60s"];
     flags.extend(mount_flags);
-    let written = Mount::of(&regions.source, VOLUME, &flags);
+    let written = Mount::deferred(&regions.source, VOLUME, &flags);
     write_files(&written.path);
     // What is stored at the end shares segments, however fast that is.
     written.unmount();

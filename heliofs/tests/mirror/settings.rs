@@ -29,6 +29,7 @@ fn wait_for_report(mirror: &Cluster, wanted: &str) -> String {
 }
 
 fn adopts_changes(mirror_flags: &[&str]) {
+    support::always_upload();
     let source = cluster(&[]);
     let [first, second, third] = ["first", "second", "third"].map(|it| secret(&source, it));
     source.format_file(VOLUME, &["--encrypt", "--passphrase-file", &first]);

@@ -122,7 +122,7 @@ fn assert_published(directory: &Path) {
 }
 
 fn assert_publishing_does_not_wait(cluster: &Cluster, flags: &[&str]) {
-    let [mount, other] = [(); 2].map(|()| Mount::of(cluster, VOLUME, flags));
+    let [mount, other] = [(); 2].map(|()| Mount::deferred(cluster, VOLUME, flags));
     let (name, _open) = without_responses(cluster, &mount, publish);
     node(cluster).signal(Signal::SIGCONT);
     assert_published(&mount.join(&name));
@@ -147,7 +147,7 @@ fn encrypted_files_are_published_without_a_round_trip() {
 #[ignore = "needs root and FUSE"]
 fn writes_and_truncations_come_after_the_queued_data() {
     let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let (name, open) = without_responses(&cluster, &mount, |directory| {
         let open = publish(directory);
         open.write_all_at(b"patch", 4094).unwrap();
@@ -166,7 +166,7 @@ fn writes_and_truncations_come_after_the_queued_data() {
 fn queued_data_survives_crashes_whether_or_not_the_cluster_got_it() {
     for is_dropped in [false, true] {
         let mut cluster = cluster();
-        let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+        let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
         // A child process would close its copy of the descriptor, and wait for the stopped worker.
         let (name, ()) = without_responses(&cluster, &mount, |it| drop(publish(it)));
         if is_dropped {
@@ -192,7 +192,7 @@ fn queued_data_survives_crashes_whether_or_not_the_cluster_got_it() {
 fn a_rejected_commit_cancels_the_rename_and_its_data_is_saved() {
     for crashes in [false, true] {
         let mut cluster = cluster();
-        let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+        let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
         let (name, ()) = without_responses(&cluster, &mount, |directory| {
             let file = File::options().write(true).open(directory.join("empty"));
             file.unwrap().write_all(&content(1)).unwrap();
@@ -230,7 +230,7 @@ fn a_sync_behind_a_full_batch_uploads_its_data() {
     // An attempt misses the backlog if the call starts only after the node has resumed.
     wait_for("an upload", SOON, || {
         let cluster = cluster();
-        let [mount, other] = [(); 2].map(|()| Mount::of(&cluster, VOLUME, &UNFLUSHED));
+        let [mount, other] = [(); 2].map(|()| Mount::deferred(&cluster, VOLUME, &UNFLUSHED));
         let (name, file) = without_responses(&cluster, &mount, |directory| {
             for seed in 0..3 {
                 let temporary = directory.join("temporary");
@@ -268,7 +268,7 @@ fn a_directory_sync_needs_the_bucket_only_above_the_limit_in_total() {
         &["--inline-max", "16K", "--io-timeout", "1s"],
     ]
     .concat();
-    let mount = Mount::of(&cluster, VOLUME, &flags);
+    let mount = Mount::deferred(&cluster, VOLUME, &flags);
     let write = |count: u64| {
         let directory = mount.join(count.to_string());
         fs::create_dir(&directory).unwrap();
@@ -328,7 +328,7 @@ fn queued_data_is_committed_once_after_a_crash_with_writeback() {
 
 fn assert_only_rewritten_data_is_committed_again(flags: &[&str]) {
     let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, flags);
+    let mount = Mount::deferred(&cluster, VOLUME, flags);
     let (name, open) = without_responses(&cluster, &mount, |directory| {
         let mut patched = File::create_new(directory.join("draft")).unwrap();
         patched.write_all(b"first").unwrap();
@@ -395,7 +395,7 @@ fn queued_data_that_was_also_staged_is_committed_once_after_a_crash() {
 #[ignore = "needs root and FUSE"]
 fn a_link_travels_in_a_batch_and_so_does_the_removal_of_the_first_name() {
     let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let unbatched = || ["link", "unlink"].map(|op| standalone(&cluster, op).len());
     let mut attempt = 0;
     // A stall may keep the mount from deferring.
@@ -421,7 +421,7 @@ fn a_link_that_loses_a_race_after_a_revocation_fails_and_is_not_a_loss() {
     const QUEUED: &str = "heliofs_fuse_ahead_changes_total";
     wait_for("a batched link to be rejected", SOON, || {
         let (mut cluster, monitor) = (cluster(), Monitor::on_free_port());
-        let mount = Mount::of(&cluster, VOLUME, &[UNFLUSHED, monitor.flags()].concat());
+        let mount = Mount::deferred(&cluster, VOLUME, &[UNFLUSHED, monitor.flags()].concat());
         let (name, ()) = without_responses(&cluster, &mount, |directory| {
             fs::write(directory.join("first"), "ours").unwrap();
         });
@@ -459,7 +459,7 @@ fn a_link_that_loses_a_race_after_a_revocation_fails_and_is_not_a_loss() {
 fn queued_data_is_committed_in_the_next_session() {
     let mut cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "5s"]);
     cluster.format_file(VOLUME, &[]);
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let (name, ()) = without_responses(&cluster, &mount, |it| drop(publish(it)));
     drop_requests(&mut cluster, &mount);
     mount.process.freeze();
@@ -487,7 +487,7 @@ fn queued_data_is_committed_in_the_next_session() {
 #[ignore = "needs root and FUSE"]
 fn without_a_delegation_the_data_and_the_rename_are_one_command() {
     let cluster = cluster();
-    let [mount, other] = [(); 2].map(|()| Mount::of(&cluster, VOLUME, &UNFLUSHED));
+    let [mount, other] = [(); 2].map(|()| Mount::deferred(&cluster, VOLUME, &UNFLUSHED));
     let commands = || ["commit", "rename", "batch"].map(|op| standalone(&cluster, op).len());
     let mut attempt = 0;
     // The root is never delegated. After a stall, the mount does not trust its cached names.
@@ -517,7 +517,7 @@ fn without_a_delegation_the_data_and_the_rename_are_one_command() {
 fn without_a_delegation_a_rejected_commit_fails_the_rename_and_its_data_is_saved() {
     wait_for("the rename to travel with the commit", SOON, || {
         let mut cluster = cluster();
-        let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+        let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
         let [from, to] = ["temporary", "result"].map(|it| mount.join(it));
         fs::write(&from, content(1)).unwrap();
         assert!(!to.exists());
@@ -554,7 +554,7 @@ fn without_a_delegation_a_rejected_commit_fails_the_rename_and_its_data_is_saved
 #[ignore = "needs root and FUSE"]
 fn hosts_that_publish_under_the_same_names_both_succeed() {
     let cluster = cluster();
-    let mounts = [(); 2].map(|()| Mount::of(&cluster, VOLUME, &UNFLUSHED));
+    let mounts = [(); 2].map(|()| Mount::deferred(&cluster, VOLUME, &UNFLUSHED));
     for round in 0..20 {
         let name = format!("result{round}");
         let renames = [0, 1].map(|host: usize| {

@@ -130,7 +130,7 @@ fn files_that_were_closed_on_any_mount_before_a_clone_are_whole_in_it() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("whole", &[]);
     let flags = ["--flush-age", "60s", "--io-timeout", "1s"];
-    let writer = Mount::of(&cluster, "whole", &flags);
+    let writer = Mount::deferred(&cluster, "whole", &flags);
     let other = cluster.mount("whole");
     let outage = Outage::begin(&cluster.directory.join("bucket/whole"));
     fs::write(writer.join("file"), vec![5; 50_000]).unwrap();

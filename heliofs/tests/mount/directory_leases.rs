@@ -124,7 +124,10 @@ fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
 #[ignore = "needs root and FUSE"]
 fn bursts_of_changes_are_seen_at_once_by_another_mount() {
     let cluster = volume("bursts", 3);
-    let (a, b) = (cluster.mount("bursts"), cluster.mount("bursts"));
+    let (a, b) = (
+        cluster.mount_deferred("bursts"),
+        cluster.mount_deferred("bursts"),
+    );
     for round in 0..8 {
         // The short version ends once the other mount has looked in each of four ways and there are enough batches.
         if round >= support::short_or_long(4, 8) && commands(&cluster, "bursts", "batch") > 10 {
@@ -321,7 +324,10 @@ fn change(rng: &mut StdRng, root: &Path, model: &mut BTreeMap<PathBuf, Option<St
 #[ignore = "needs root and FUSE"]
 fn whatever_two_mounts_do_by_turns_both_see_the_same() {
     let cluster = volume("turns", 1);
-    let (a, b) = (cluster.mount("turns"), cluster.mount("turns"));
+    let (a, b) = (
+        cluster.mount_deferred("turns"),
+        cluster.mount_deferred("turns"),
+    );
     let seed = rand::random::<u64>();
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
@@ -395,7 +401,10 @@ fn whatever_two_mounts_do_by_turns_both_see_the_same() {
 #[ignore = "needs root and FUSE"]
 fn what_others_move_or_remove_loses_nothing() {
     let cluster = volume("moved", 3);
-    let (a, b) = (cluster.mount("moved"), cluster.mount("moved"));
+    let (a, b) = (
+        cluster.mount_deferred("moved"),
+        cluster.mount_deferred("moved"),
+    );
     for round in 0..30 {
         let (old, new) = (format!("old{round}"), format!("new{round}"));
         fs::create_dir(a.join(&old)).unwrap();
@@ -464,7 +473,7 @@ fn what_others_move_or_remove_loses_nothing() {
 #[ignore = "needs root and FUSE"]
 fn a_killed_leader_loses_and_repeats_nothing() {
     let mut cluster = volume("leader", 3);
-    let mount = cluster.mount("leader");
+    let mount = cluster.mount_deferred("leader");
     fs::create_dir(mount.join("d")).unwrap();
     for round in 0..support::short_or_long(1, 3) {
         let top = mount.join("d").join(format!("{round}"));
@@ -515,7 +524,7 @@ fn of_a_killed_mount_a_prefix_is_left_and_everything_that_was_synced() {
     let cluster = volume("killed", 1);
     let other = cluster.mount("killed");
     for round in 0..4 {
-        let mut mount = cluster.mount("killed");
+        let mut mount = cluster.mount_deferred("killed");
         let top = mount.join(format!("d{round}"));
         fs::create_dir(&top).unwrap();
         let synced = 100 + round * 37;
@@ -546,7 +555,10 @@ fn of_a_killed_mount_a_prefix_is_left_and_everything_that_was_synced() {
 #[ignore = "needs root and FUSE"]
 fn links_attributes_and_directories_that_are_in_use_go_the_usual_way() {
     let cluster = volume("usual", 1);
-    let (a, b) = (cluster.mount("usual"), cluster.mount("usual"));
+    let (a, b) = (
+        cluster.mount_deferred("usual"),
+        cluster.mount_deferred("usual"),
+    );
     let top = a.join("d");
     fs::create_dir(&top).unwrap();
     fs::write(top.join("one"), "1").unwrap();
@@ -602,7 +614,7 @@ fn links_attributes_and_directories_that_are_in_use_go_the_usual_way() {
 #[ignore = "needs root and FUSE"]
 fn what_tar_and_cp_do_to_new_files_waits_for_nobody() {
     let cluster = volume("tar", 1);
-    let (a, b) = (cluster.mount("tar"), cluster.mount("tar"));
+    let (a, b) = (cluster.mount_deferred("tar"), cluster.mount("tar"));
     let original = support::scratch();
     let old = UNIX_EPOCH + Duration::from_millis(1_234_567_890_123);
     for directory in ["one", "one/two"] {
@@ -665,7 +677,7 @@ fn what_tar_and_cp_do_to_new_files_waits_for_nobody() {
 #[ignore = "needs root and FUSE"]
 fn with_dir_sync_every_change_waits_for_the_cluster() {
     let cluster = volume("sync", 1);
-    let mount = Mount::of(&cluster, "sync", &["-o", "dirsync"]);
+    let mount = Mount::deferred(&cluster, "sync", &["-o", "dirsync"]);
     fs::create_dir(mount.join("d")).unwrap();
     for n in 0..20 {
         File::create(mount.join(format!("d/f{n}"))).unwrap();
@@ -678,7 +690,7 @@ fn with_dir_sync_every_change_waits_for_the_cluster() {
 #[ignore = "needs root and FUSE"]
 fn a_new_limit_holds_at_once_in_a_directory_that_was_private() {
     let cluster = volume("limited", 1);
-    let mount = cluster.mount("limited");
+    let mount = cluster.mount_deferred("limited");
     fs::create_dir_all(mount.join("d/first")).unwrap();
     sync_directory(&mount.join("d"));
     let config = ["config", &cluster.url(), "limited", "--inodes", "3"];
@@ -704,7 +716,10 @@ fn work_until_private(cluster: &Cluster, volume: &str, directory: &Path) {
 #[ignore = "needs root and FUSE"]
 fn a_directory_is_private_again_when_others_have_left_and_after_a_change_of_leader() {
     let mut cluster = volume("again", 3);
-    let (a, b) = (cluster.mount("again"), cluster.mount("again"));
+    let (a, b) = (
+        cluster.mount_deferred("again"),
+        cluster.mount_deferred("again"),
+    );
     let (top, there) = (a.join("d"), b.join("d"));
     // More than one page of a listing.
     fs::create_dir_all(there.join("below")).unwrap();
@@ -763,7 +778,10 @@ fn a_directory_is_private_again_when_others_have_left_and_after_a_change_of_lead
 #[ignore = "needs root and FUSE"]
 fn what_is_open_lives_on_whoever_removes_it() {
     let cluster = volume("open", 1);
-    let (a, b) = (cluster.mount("open"), cluster.mount("open"));
+    let (a, b) = (
+        cluster.mount_deferred("open"),
+        cluster.mount_deferred("open"),
+    );
     let inodes = || cluster.volume("open")["used_inodes"].as_u64().unwrap();
     let opens = || {
         let status = cluster.run(&["status", &cluster.url(), "--json"]).json();
@@ -846,7 +864,7 @@ fn what_is_open_lives_on_whoever_removes_it() {
 #[ignore = "needs root and FUSE"]
 fn a_tree_that_is_removed_takes_nothing_else_along() {
     let cluster = volume("removed", 1);
-    let (a, other) = (cluster.mount("removed"), cluster.mount("removed"));
+    let (a, other) = (cluster.mount_deferred("removed"), cluster.mount("removed"));
     for name in ["goes", "stays"] {
         fs::create_dir(a.join(name)).unwrap();
     }

@@ -540,7 +540,7 @@ fn soak(with_faults: bool) {
     println!("HELIOFS_SOAK_SEED={seed}");
     let mut cluster = Cluster::with_dirs(3, |_, _| None, &[]);
     cluster.format_file(VOLUME, &["--trash-days", "0"]);
-    let mounts = [0, 1].map(|_| cluster.mount(VOLUME));
+    let mounts = [0, 1].map(|_| cluster.mount_deferred(VOLUME));
     let world = World {
         roots: [mounts[0].path.clone(), mounts[1].path.clone()],
         all: Mutex::default(),

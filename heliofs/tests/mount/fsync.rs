@@ -162,7 +162,7 @@ fn a_saved_file_is_stored_before_it_changes_places_with_another() {
     use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("exchanged", &[]);
-    let mut mount = support::Mount::of(&cluster, "exchanged", &["--flush-age", "60s"]);
+    let mut mount = support::Mount::deferred(&cluster, "exchanged", &["--flush-age", "60s"]);
     let (current, saved) = (mount.join("current"), mount.join("saved"));
     fs::write(&current, b"old").unwrap();
     fs::write(&saved, b"new").unwrap();

@@ -29,6 +29,8 @@ const SOON: Duration = Duration::from_secs(30);
 
 /// With these flags, written data stays in memory until something asks for it.
 const UNFLUSHED: [&str; 2] = ["--flush-age", "60s"];
+/// As [`UNFLUSHED`], and the data stays there after `close`.
+const DEFERRED: [&str; 3] = ["--deferred", "--flush-age", "60s"];
 
 fn cluster() -> Cluster {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);

@@ -116,7 +116,7 @@ fn node(cluster: &Cluster) -> &Process {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn calls_that_wait_for_the_cluster_end_on_sigkill_and_ctrl_c() {
-    let (cluster, writer) = start(&["--close-sync"]);
+    let (cluster, writer) = start(&[]);
     fs::write(writer.join("file"), [7; 100_000]).unwrap();
     let mount = cluster.mount("signals");
     let setup = "f = os.open('file', os.O_RDWR | os.O_DIRECT); d = os.open('.', 0)";
@@ -175,7 +175,7 @@ f = dirty(str(os.getpid()))";
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_killed_close_stores_the_data_and_then_releases_the_locks() {
-    let (cluster, mount) = start(&["--close-sync"]);
+    let (cluster, mount) = start(&[]);
     let other = cluster.mount("signals");
     fs::write(mount.join("file"), "").unwrap();
     let open = "f = os.open('file', os.O_RDWR)";
@@ -216,7 +216,7 @@ os.fsync(f)";
 fn later_calls_do_not_overtake_an_interrupted_rename() {
     let (cluster, mount) = start(&[]);
     fs::create_dir(mount.join("elsewhere")).unwrap();
-    let other = Mount::of(&cluster, "signals", &["--io-timeout", "300s"]);
+    let other = Mount::deferred(&cluster, "signals", &["--io-timeout", "300s"]);
     fs::write(mount.join("part"), [b'p'; 100_000]).unwrap();
     fs::File::open(&mount.path).unwrap().sync_all().unwrap();
     let outage = outage(&cluster);
@@ -321,7 +321,7 @@ while pages[0] != 0: time.sleep(.01)";
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_abandoned_open_neither_truncates_nor_keeps_a_file() {
-    let (cluster, mount) = start(&[]);
+    let (cluster, mount) = start(&["--deferred"]);
     let other = cluster.mount("signals");
     let free = || statvfs(&other.path).unwrap().files_free();
     let before = free();

@@ -134,7 +134,7 @@ fn waits_for_the_kernel(pid: nix::unistd::Pid) -> bool {
 fn a_mount_that_is_killed_while_it_waits_for_a_directory_hangs_nobody() {
     let cluster = cluster("lock");
     let mut mount = cluster.mount("lock");
-    let [holder, other] = [(); 2].map(|()| cluster.mount("lock"));
+    let [holder, other] = [(); 2].map(|()| cluster.mount_deferred("lock"));
     fs::create_dir(mount.join("to")).unwrap();
     fs::metadata(mount.join("to")).unwrap();
     let cached = (0..50).map(|name| File::create(mount.join(name.to_string())).unwrap());
@@ -168,7 +168,7 @@ fn a_mount_that_is_killed_while_it_waits_for_a_directory_hangs_nobody() {
 #[ignore = "needs root and FUSE"]
 fn a_signal_ends_a_mount_with_everything_stored() {
     let cluster = cluster("signal");
-    let mut mount = cluster.mount("signal");
+    let mut mount = cluster.mount_deferred("signal");
     fs::write(mount.join("file"), vec![3u8; 10 << 20]).unwrap();
     mount.process.signal(Signal::SIGTERM);
     let status = mount.process.wait(Duration::from_secs(30));
@@ -241,7 +241,7 @@ fn umount(mount: &Mount, flags: &[&str]) -> support::cluster::Ran {
 fn a_volume_stays_mounted_while_its_data_can_t_be_stored() {
     support::always_upload();
     let cluster = cluster("stays");
-    let mut mount = Mount::of(&cluster, "stays", IMPATIENT);
+    let mut mount = Mount::deferred(&cluster, "stays", IMPATIENT);
     fs::create_dir(mount.join("dir")).unwrap();
     let away = Away::take(&cluster);
     fs::write(mount.join("dir/file"), content()).unwrap();
@@ -261,7 +261,7 @@ fn a_mount_that_the_kernel_let_go_stores_everything_before_it_ends() {
     support::always_upload();
     let cluster = cluster("behind");
     for flags in [MntFlags::empty(), MntFlags::MNT_DETACH] {
-        let mut mount = Mount::of(&cluster, "behind", IMPATIENT);
+        let mut mount = Mount::deferred(&cluster, "behind", IMPATIENT);
         let away = Away::take(&cluster);
         fs::write(mount.join("file"), content()).unwrap();
         fs::write(mount.join("other"), content()).unwrap();
@@ -346,7 +346,7 @@ fn a_signal_ends_a_mount_that_is_bound_elsewhere_with_everything_stored() {
         }
     }
     let cluster = cluster("bound");
-    let mut mount = Mount::of(&cluster, "bound", &["--flush-age", "60s"]);
+    let mut mount = Mount::deferred(&cluster, "bound", &["--flush-age", "60s"]);
     let place = support::scratch();
     run(Command::new("mount")
         .arg("--bind")
@@ -369,7 +369,7 @@ fn a_signal_ends_a_mount_that_is_bound_elsewhere_with_everything_stored() {
 fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
     support::always_upload();
     let cluster = cluster("refused");
-    let mount = Mount::of(
+    let mount = Mount::deferred(
         &cluster,
         "refused",
         &[IMPATIENT, &["--flush-age", "60s"]].concat(),

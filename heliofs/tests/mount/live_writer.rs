@@ -17,7 +17,7 @@ const SOON: Duration = Duration::from_secs(25);
 const SIZE: usize = 100_000;
 
 /// Only another host's request starts a flush, and a failing flush fails quickly.
-const LAZY: &[&str] = &["--flush-age", "60s", "--io-timeout", "1s"];
+const LAZY: &[&str] = &["--deferred", "--flush-age", "60s", "--io-timeout", "1s"];
 
 struct Hosts {
     writer: Mount,
@@ -34,7 +34,7 @@ impl Hosts {
         let monitor = Monitor::on_free_port();
         Self {
             writer: Mount::of(&cluster, "vol", &[LAZY, flags, &monitor.flags()].concat()),
-            other: cluster.mount("vol"),
+            other: cluster.mount_deferred("vol"),
             monitor,
             cluster,
         }
@@ -144,7 +144,7 @@ fn listings_do_not_fail_a_writer_whose_bucket_is_unreachable() {
     let storage = ["--storage", "s3", "--bucket", &bucket];
     let format = ["format", &url, "vol", "--token-file", token_file];
     with_key("key", &[&format[..], &storage].concat()).success();
-    let (writer, other) = (cluster.mount("vol"), cluster.mount("vol"));
+    let (writer, other) = (cluster.mount_deferred("vol"), cluster.mount("vol"));
     let mut log = File::create(writer.join("log")).unwrap();
     link.cut();
     for (index, part) in noise(SIZE, 1).chunks(SIZE / 4).enumerate() {

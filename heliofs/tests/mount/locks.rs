@@ -21,15 +21,15 @@ struct Two {
 }
 
 fn two(volume: &str) -> Two {
-    two_with(volume, &[])
+    two_with(volume, &[], &[])
 }
 
-fn two_with(volume: &str, node_flags: &[&str]) -> Two {
+fn two_with(volume: &str, flags: &[&str], node_flags: &[&str]) -> Two {
     let cluster = Cluster::with_dirs(1, |_, _| None, node_flags);
     cluster.format_file(volume, &[]);
     Two {
-        a: cluster.mount(volume),
-        b: cluster.mount(volume),
+        a: Mount::of(&cluster, volume, flags),
+        b: Mount::of(&cluster, volume, flags),
         _cluster: cluster,
     }
 }
@@ -310,7 +310,7 @@ fn until(path: &Path) -> String {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_stands_still_for_a_while_keeps_its_locks_and_its_open_files() {
-    let two = two("pause");
+    let two = two_with("pause", &["--deferred"], &[]);
     let scratch = support::scratch();
     let (here, there) = (two.a.join("guarded"), two.b.join("guarded"));
     fs::write(&here, b"0").unwrap();
@@ -359,7 +359,7 @@ fn who_gets_a_lock_finds_what_was_closed_before_it_was_given_up_though_that_moun
     cluster.format_file("handed-on", &[]);
     let flags = ["--flush-age", "60s"];
     let (a, b) = (
-        Mount::of(&cluster, "handed-on", &flags),
+        Mount::deferred(&cluster, "handed-on", &flags),
         cluster.mount("handed-on"),
     );
     for name in ["lock", "count"] {
@@ -390,7 +390,7 @@ fn who_gets_a_lock_finds_what_was_closed_before_it_was_given_up_though_that_moun
 #[test]
 #[ignore = "needs root and FUSE"]
 fn who_has_lost_a_lock_is_told_by_every_call_until_he_closes_the_file() {
-    let two = two_with("lost", &["--session-timeout", "3s"]);
+    let two = two_with("lost", &[], &["--session-timeout", "3s"]);
     let scratch = support::scratch();
     let (here, there) = (two.a.join("guarded"), two.b.join("guarded"));
     fs::write(&here, b"of nobody").unwrap();
@@ -434,7 +434,7 @@ fn holding(script: &str, path: &Path) -> Holder {
 fn a_lock_that_is_weakened_or_given_up_by_another_descriptor_leaves_nothing_unstored() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("weakened", &[]);
-    let a = Mount::of(&cluster, "weakened", &["--flush-age", "60s"]);
+    let a = Mount::deferred(&cluster, "weakened", &["--flush-age", "60s"]);
     let b = cluster.mount("weakened");
     fs::write(b.join("guarded"), b"old").unwrap();
     // Open on both, so that nobody holds it.
@@ -460,7 +460,7 @@ fn a_close_that_ends_a_lock_fails_when_the_data_is_not_stored() {
     support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("unstored", &[]);
-    let mount = Mount::of(&cluster, "unstored", &["--io-timeout", "1s"]);
+    let mount = Mount::deferred(&cluster, "unstored", &["--io-timeout", "1s"]);
     fs::write(mount.join("guarded"), b"").unwrap();
     let outage = support::outage::Outage::begin(&cluster.directory.join("bucket"));
     let script = "fcntl.lockf(f,fcntl.LOCK_EX)\nos.write(f,bytes(100000))\n\
@@ -472,7 +472,7 @@ fn a_close_that_ends_a_lock_fails_when_the_data_is_not_stored() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_copy_that_began_before_its_lock_was_lost_covers_nothing_of_the_next_holder() {
-    let two = two_with("copied", &["--session-timeout", "3s"]);
+    let two = two_with("copied", &[], &["--session-timeout", "3s"]);
     let scratch = support::scratch();
     let (held, goes_on) = (scratch.path().join("held"), scratch.path().join("goes-on"));
     for name in ["guarded", "guarded.source"] {

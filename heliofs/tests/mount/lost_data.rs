@@ -50,6 +50,7 @@ impl Site {
 
     fn writer(&self) -> Mount {
         let flags = [
+            ["-o", "deferred"],
             ["--flush-age", "60s"],
             ["--io-timeout", "1s"],
             self.unlock(),

@@ -68,13 +68,13 @@ fn a_tree_migrates_into_a_volume_durably_and_back_out_unchanged() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("new", &["--trash-days", "1"]);
     let (old, back) = (scratch(), scratch());
-    let mut mount = cluster.mount("new");
+    let mut mount = cluster.mount_deferred("new");
     for changes in [TREE, CHANGES] {
         script(old.path(), "bash", changes);
         sync(old.path(), &mount.path, &["--delete-dst"]).success();
         // What the command has reported must survive the mount's death.
         mount.process.kill();
-        mount = cluster.mount("new");
+        mount = cluster.mount_deferred("new");
         let expected = script(old.path(), "python3", LISTING);
         assert_eq!(script(&mount.path, "python3", LISTING), expected);
         let idle = sync(old.path(), &mount.path, &["--delete-dst", "--json"]);

@@ -70,7 +70,7 @@ fn the_disk_cache_keeps_a_streamed_file() {
 fn unchanged_files_keep_their_pages_across_a_leader_change_and_later_changes_arrive() {
     let (cluster, monitor) = (Cluster::start(), Monitor::on_free_port());
     cluster.format_file("vol", &[]);
-    let writer = Mount::of(&cluster, "vol", &["--close-sync"]);
+    let writer = cluster.mount("vol");
     let reader = Mount::of(&cluster, "vol", &monitor.flags());
     let (old, new) = (noise(1 << 20, 1), noise(1 << 20, 2));
     for name in ["open", "closed"] {

@@ -26,17 +26,21 @@ struct Hosts {
 }
 
 fn hosts() -> Hosts {
-    hosts_apart(Duration::from_millis(10))
+    hosts_apart(Duration::from_millis(10), &[])
+}
+
+fn deferring_hosts() -> Hosts {
+    hosts_apart(Duration::from_millis(10), &["--deferred"])
 }
 
 /// `delay` applies in each direction.
-fn hosts_apart(delay: Duration) -> Hosts {
+fn hosts_apart(delay: Duration, flags: &[&str]) -> Hosts {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("paths", &[]);
     let link = Relay::start(&cluster.nodes[0].address(), delay);
     let url = format!("helio://{}/paths", link.address());
-    let far = Mount::at(&url, &cluster.token_file, None, &[]);
-    let near = cluster.mount("paths");
+    let far = Mount::at(&url, &cluster.token_file, None, flags);
+    let near = Mount::of(&cluster, "paths", flags);
     open_to_all(&[&near, &far]);
     Hosts {
         near,
@@ -49,7 +53,10 @@ fn hosts_apart(delay: Duration) -> Hosts {
 /// Runs `scene` as root and as another user, each time in a new directory as both hosts see it.
 /// Programs on the far host keep the kernel's lock of that directory busy.
 fn in_busy_directories(scene: impl Fn(&Path, &Path)) {
-    let hosts = hosts();
+    in_busy_directories_of(&hosts(), scene);
+}
+
+fn in_busy_directories_of(hosts: &Hosts, scene: impl Fn(&Path, &Path)) {
     for (round, user) in [0, 65534, 0, 65534].into_iter().enumerate() {
         let _user = User::with_id(user);
         let [near, far] = [&hosts.near, &hosts.far].map(|it| it.join(round.to_string()));
@@ -134,7 +141,7 @@ fn a_write_does_not_land_in_a_directory_that_was_renamed() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_delegated_directory_is_not_reached_through_a_renamed_ancestor() {
-    in_busy_directories(|near, far| {
+    in_busy_directories_of(&deferring_hosts(), |near, far| {
         fs::create_dir(near.join("top")).unwrap();
         fs::create_dir(far.join("top/own")).unwrap();
         fs::write(far.join("top/own/file"), "old").unwrap();
@@ -281,7 +288,7 @@ fn a_directory_in_use_is_found_where_it_was_moved_while_other_programs_rename() 
 #[ignore = "needs root and FUSE"]
 fn a_directory_in_use_is_found_where_it_was_moved_during_the_first_rename_of_a_program() {
     const DELAY: Duration = Duration::from_millis(150);
-    let Hosts { near, far, .. } = &hosts_apart(DELAY);
+    let Hosts { near, far, .. } = &hosts_apart(DELAY, &[]);
     for directory in ["tmp", "done", "queue", "queue/job", "running"] {
         fs::create_dir(near.join(directory)).unwrap();
     }
@@ -359,7 +366,7 @@ os.setxattr(d, 'user.a', b'1'); \
 assert os.listxattr(d) == ['user.a'] and os.getxattr(d, 'user.a') == b'1'; \
 os.removexattr(d, 'user.a'); \
 assert os.listxattr(d) == []";
-    let Hosts { near, far, .. } = &hosts();
+    let Hosts { near, far, .. } = &deferring_hosts();
     fs::create_dir(near.join("delegated")).unwrap();
     for (remover, name) in [(near, "delegated/a"), (near, "b"), (far, "c")] {
         fs::create_dir(near.join(name)).unwrap();

@@ -27,10 +27,14 @@ struct Lab {
 }
 
 fn lab(volume: &str) -> Lab {
+    lab_with(volume, &[])
+}
+
+fn lab_with(volume: &str, flags: &[&str]) -> Lab {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file(volume, &["--deletion-grace", "0s"]);
     Lab {
-        mount: cluster.mount(volume),
+        mount: Mount::of(&cluster, volume, flags),
         cluster,
     }
 }
@@ -258,7 +262,7 @@ fn a_write_removes_capabilities_and_one_that_came_before_them_does_not() {
     let Lab {
         mount,
         cluster: _cluster,
-    } = lab("capability");
+    } = lab_with("capability", &["--deferred"]);
     let path = mount.join("program");
     fs::write(&path, b"#!/bin/true\n").unwrap();
     let script = "import os,sys\n\
@@ -400,7 +404,7 @@ fn listings_show_each_name_once_while_names_change() {
     let Lab {
         mount,
         cluster: _cluster,
-    } = lab("listing");
+    } = lab_with("listing", &["--deferred"]);
     let dir = mount.join("dir");
     fs::create_dir(&dir).unwrap();
     let stable: BTreeSet<String> = (0..3000).map(|number| format!("stable-{number}")).collect();

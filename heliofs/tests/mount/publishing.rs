@@ -20,12 +20,12 @@ const DATA: &[u8] = &[7; 20_000];
 fn mounts() -> (Cluster, Mount, Mount) {
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "4s"]);
     cluster.format_file("vol", &["--trash-days", "0"]);
-    let writer = Mount::of(
+    let writer = Mount::deferred(
         &cluster,
         "vol",
         &["--flush-age", "60s", "--io-timeout", "2s"],
     );
-    let other = cluster.mount("vol");
+    let other = cluster.mount_deferred("vol");
     fs::create_dir_all(writer.join("d/first")).unwrap();
     put(&writer, "d/first/file");
     sync(&writer.join("d/first")).unwrap();

@@ -60,9 +60,11 @@ fn a_directory_s_quota_counts_what_is_there_refuses_more_and_outlives_the_leader
     let mount = cluster.mount("limited");
     let team = mount.join("team");
     fs::create_dir_all(team.join("deep/er")).unwrap();
+    let filler = cluster.mount_deferred("limited");
     for n in 0..700 {
-        fs::write(team.join(format!("deep/er/n{n}")), "x").unwrap();
+        fs::write(filler.join(format!("team/deep/er/n{n}")), "x").unwrap();
     }
+    filler.unmount();
     dd(&team.join("before"), 3).unwrap();
     fs::write(mount.join("outside"), "x").unwrap();
 
@@ -71,7 +73,7 @@ fn a_directory_s_quota_counts_what_is_there_refuses_more_and_outlives_the_leader
         &cluster,
         &["set", place, "--capacity", "10M", "--inodes", "710"],
     );
-    // The directory itself counts; what was closed just now is stored within a second.
+    // The directory itself counts.
     let counted = wait_for_quota(&cluster, &[place], |quota| {
         quota["state"] == "ready" && used(quota) == (3 * MIB + 700, 704)
     });
@@ -227,7 +229,7 @@ fn nested_quotas_are_charged_together_and_a_tree_moves_by_copying() {
 fn users_and_groups_are_charged_for_what_they_own() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("owned", &[]);
-    let mount = cluster.mount("owned");
+    let mount = cluster.mount_deferred("owned");
     let theirs = mount.join("theirs");
     fs::create_dir(&theirs).unwrap();
     for n in 0..600 {

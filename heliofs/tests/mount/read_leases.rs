@@ -144,7 +144,7 @@ fn a_reader_with_leases_of_a_mirrors_frozen_leader_sees_what_the_next_one_replay
 fn leased_mirror_shows_a_change(nodes: usize, before_the_change: impl Fn(&Cluster)) {
     let regions = Regions::start(nodes);
     let (source, mirror) = (&regions.source, &regions.mirror);
-    let writer = Mount::of(source, VOLUME, &["--close-sync"]);
+    let writer = source.mount(VOLUME);
     let far = Far::of(mirror, VOLUME, &mirror.token_file);
     let (near, there) = (writer.join("d"), far.mount.join("d"));
     fill(&near);
@@ -165,7 +165,7 @@ fn a_long_listing_fetches_its_attributes_in_pages() {
     const ENTRIES: usize = 1000;
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("vol", &[]);
-    let writer = cluster.mount("vol");
+    let writer = cluster.mount_deferred("vol");
     fs::create_dir(writer.join("d")).unwrap();
     for file in 0..ENTRIES {
         File::create(writer.join(format!("d/{file}"))).unwrap();
@@ -192,7 +192,7 @@ fn a_tree_that_another_mount_has_just_written_is_listed_ahead() {
     const DIRECTORIES: usize = 40;
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("vol", &[]);
-    let (writer, monitor) = (cluster.mount("vol"), Monitor::on_free_port());
+    let (writer, monitor) = (cluster.mount_deferred("vol"), Monitor::on_free_port());
     let reader = Mount::of(&cluster, "vol", &monitor.flags());
     for directory in 0..DIRECTORIES {
         fs::create_dir_all(writer.join(format!("tree/{directory}"))).unwrap();
@@ -215,7 +215,7 @@ fn small_files_in_segments_of_their_own_are_fetched_before_they_are_opened() {
     crate::support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("vol", &[]);
-    let writer = Mount::of(&cluster, "vol", &["--close-sync"]);
+    let writer = cluster.mount("vol");
     let content = |file: usize| vec![file as u8 + 1; 120 << 10];
     fs::create_dir(writer.join("d")).unwrap();
     for file in 0..FILES {

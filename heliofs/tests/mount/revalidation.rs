@@ -57,7 +57,8 @@ for size in 10000, 50, 9000, 0, 4096:
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_unlock_flushes_a_mapping_that_stays_mapped() {
-    on_two_mounts(
+    let cluster = cluster();
+    python(
         "
 users = []
 for turn in range(20):
@@ -71,6 +72,7 @@ for turn in range(20):
     pages[0] += 1
     fcntl.lockf(fd, fcntl.LOCK_UN, 1)
 ",
+        [&cluster.mount_deferred("vol"), &cluster.mount("vol")],
     );
 }
 
@@ -181,7 +183,7 @@ fn a_file_that_one_host_has_to_itself_keeps_its_pages_and_needs_no_probe() {
         cluster(),
         format!("127.0.0.1:{}", support::free_ports(1)[0]),
     );
-    let mount = Mount::of(&cluster, "vol", &["--metrics", &address]);
+    let mount = Mount::deferred(&cluster, "vol", &["--metrics", &address]);
     let script = "
 # Beside a local reader, a writer may get no delegation.
 reader = os.open(a, os.O_RDONLY)

@@ -15,7 +15,7 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
 /// With these flags, data that was closed early stays in the mount.
-const LAZY: &[&str] = &["--flush-age", "60s", "--io-timeout", "1s"];
+const LAZY: &[&str] = &["--deferred", "--flush-age", "60s", "--io-timeout", "1s"];
 
 fn volume(flags: &[&str]) -> Cluster {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -54,7 +54,7 @@ fn committed_bytes(cluster: &Cluster) -> usize {
 #[ignore = "needs root and FUSE"]
 fn close_fails_when_another_host_has_filled_the_volume() {
     let cluster = volume(&["--capacity", "1M"]);
-    let (plain, other) = (cluster.mount("vol"), cluster.mount("vol"));
+    let (plain, other) = (cluster.mount_deferred("vol"), cluster.mount_deferred("vol"));
     let writeback = Mount::of(&cluster, "vol", &["--writeback"]);
     append(&other.join("large"), 900 * KIB).unwrap();
     assert_eq!(append(&plain.join("a"), 200 * KIB), Err(Errno::ENOSPC));
@@ -93,7 +93,7 @@ fn a_reservation_outlives_the_leader() {
     let mut cluster = Cluster::start();
     cluster.format_file("vol", &["--capacity", "100K"]);
     let writer = Mount::of(&cluster, "vol", LAZY);
-    let other = Mount::of(&cluster, "vol", &["--close-sync"]);
+    let other = cluster.mount("vol");
     append(&writer.join("first"), 80 * KIB).unwrap();
     let leader = cluster.leader();
     cluster.kill_node(leader);
@@ -127,7 +127,10 @@ fn closed_data_survives_a_new_limit_a_lowered_limit_and_a_chown() {
 #[ignore = "needs root and FUSE"]
 fn an_idle_reservation_keeps_nobody_from_filling_the_volume() {
     let cluster = volume(&["--capacity", "5M"]);
-    let (idle, other) = (Mount::of(&cluster, "vol", LAZY), cluster.mount("vol"));
+    let (idle, other) = (
+        Mount::of(&cluster, "vol", LAZY),
+        cluster.mount_deferred("vol"),
+    );
     append(&idle.join("small"), KIB).unwrap();
     append(&other.join("rest"), 5 * MIB - KIB).unwrap();
     assert_whole(&other.join("small"), KIB);
@@ -138,7 +141,7 @@ fn an_idle_reservation_keeps_nobody_from_filling_the_volume() {
 #[ignore = "needs root and FUSE"]
 fn rejected_files_block_neither_other_hosts_nor_snapshots_nor_unmounting() {
     let cluster = volume(&["--trash-days", "7"]);
-    let (writer, other) = (cluster.mount("vol"), cluster.mount("vol"));
+    let (writer, other) = (cluster.mount_deferred("vol"), cluster.mount("vol"));
     let team = writer.join("team");
     set_quota(&cluster, &team, &["--capacity", "10K"]);
     for name in ["removed", "kept", "read"] {

@@ -9,10 +9,11 @@ use nix::sys::signal::Signal;
 use crate::support::{Cluster, Mount, noise};
 
 /// Two mounts that flush only when a program asks.
-fn two_hosts() -> (Cluster, [Mount; 2]) {
+fn two_hosts(flags: &[&str]) -> (Cluster, [Mount; 2]) {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("vol", &[]);
-    let mounts = [(); 2].map(|()| Mount::of(&cluster, "vol", &["--flush-age", "60s"]));
+    let flags = [&["--flush-age", "60s"], flags].concat();
+    let mounts = [(); 2].map(|()| Mount::of(&cluster, "vol", &flags));
     (cluster, mounts)
 }
 
@@ -34,7 +35,7 @@ fn assert_content(mounts: &[Mount; 2], name: &str, expected: &[u8]) {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn buffered_appends_follow_a_truncation_or_an_append_on_another_host() {
-    let (cluster, mounts) = two_hosts();
+    let (cluster, mounts) = two_hosts(&[]);
     // These are stored inline, in several inline extents, in a pack and in a segment of their own.
     for length in [10, 20_000, 100_000, 5 << 20] {
         let (name, lines) = (format!("log{length}"), noise(length, 1));
@@ -90,7 +91,7 @@ fn appends_whose_commit_times_out_are_stored_once_and_overwrite_nothing() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn appends_keep_their_place_when_their_own_host_extends_or_overwrites_the_file() {
-    let (_cluster, mounts) = two_hosts();
+    let (_cluster, mounts) = two_hosts(&[]);
     let [mut here, _there] = open_log(&mounts, "log", b"old");
     let in_place = File::options()
         .write(true)
@@ -109,7 +110,7 @@ fn appends_keep_their_place_when_their_own_host_extends_or_overwrites_the_file()
 #[test]
 #[ignore = "needs root and FUSE"]
 fn appends_survive_a_delegation_that_is_granted_after_the_truncation() {
-    let (_cluster, mounts) = two_hosts();
+    let (_cluster, mounts) = two_hosts(&["--deferred"]);
     let [mut here, there] = open_log(&mounts, "log", b"old lines");
     here.write_all(b"one").unwrap();
     there.set_len(0).unwrap();
@@ -130,7 +131,7 @@ fn appends_survive_a_delegation_that_is_granted_after_the_truncation() {
 #[ignore = "needs root and FUSE"]
 fn synced_appends_of_two_hosts_are_each_stored_once_and_in_order() {
     const RECORDS: u8 = 40;
-    let (_cluster, mounts) = two_hosts();
+    let (_cluster, mounts) = two_hosts(&[]);
     let files = open_log(&mounts, "log", b"");
     std::thread::scope(|scope| {
         for (mut file, host) in files.into_iter().zip(0..) {
@@ -157,7 +158,7 @@ fn synced_appends_of_two_hosts_are_each_stored_once_and_in_order() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn appends_do_not_replace_those_of_a_host_that_mostly_overwrites() {
-    let (_cluster, mounts) = two_hosts();
+    let (_cluster, mounts) = two_hosts(&[]);
     let [here, there] = open_log(&mounts, "log", b"0");
     let header = File::options()
         .write(true)

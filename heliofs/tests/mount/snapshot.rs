@@ -226,7 +226,10 @@ fn files_that_were_closed_on_any_mount_before_a_snapshot_are_whole_in_it() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("whole", &[]);
     let flags = ["--flush-age", "60s", "--io-timeout", "1s"];
-    let (writer, other) = (Mount::of(&cluster, "whole", &flags), cluster.mount("whole"));
+    let (writer, other) = (
+        Mount::deferred(&cluster, "whole", &flags),
+        cluster.mount("whole"),
+    );
     fs::create_dir(writer.join("work")).unwrap();
     let outage = Outage::begin(&cluster.directory.join("bucket/whole"));
     fs::write(writer.join("work/file"), vec![5; 50_000]).unwrap();

@@ -46,7 +46,12 @@ fn files_that_were_closed_before_syncfs_survive_a_crash() {
 
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("synced", &[]);
-    let mut mount = Mount::wrapped(&wrapper, &cluster, "synced", &["--flush-age", "60s"]);
+    let mut mount = Mount::wrapped(
+        &wrapper,
+        &cluster,
+        "synced",
+        &["--deferred", "--flush-age", "60s"],
+    );
     let work = "mkdir -p a/b && seq 9000 > warm && sync warm && seq 9000 > a/b/file && sync -f .";
     run(Command::new("sh")
         .args(["-c", work])

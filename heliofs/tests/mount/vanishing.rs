@@ -44,7 +44,7 @@ fn fill(directory: &Path, files: usize) {
 #[ignore = "needs root and FUSE"]
 fn a_frozen_idle_mount_delays_neither_a_large_rename_nor_freeing_space() {
     let cluster = without_expiry(1);
-    let (here, idle) = (cluster.mount("vol"), cluster.mount("vol"));
+    let (here, idle) = (cluster.mount_deferred("vol"), cluster.mount_deferred("vol"));
     // The leader does not search a tree of this size for delegations.
     fill(&here.join("before"), 2_100);
     write_checkpoint(&here.join("checkpoint"));
@@ -63,7 +63,7 @@ fn a_frozen_idle_mount_delays_neither_a_large_rename_nor_freeing_space() {
 #[ignore = "needs root and FUSE"]
 fn a_snapshot_waits_for_no_dead_idle_mount_even_at_the_next_leader() {
     let mut cluster = without_expiry(1);
-    let [here, mut killed, frozen] = [(); 3].map(|()| cluster.mount("vol"));
+    let [here, mut killed, frozen] = [(); 3].map(|()| cluster.mount_deferred("vol"));
     fs::create_dir(here.join("project")).unwrap();
     killed.process.kill();
     frozen.process.freeze();
@@ -102,7 +102,7 @@ fn last_reap(cluster: &Cluster, volume: &str) -> String {
 fn a_file_is_freed_before_an_earlier_removal_in_another_volume_ends() {
     let cluster = without_expiry(1);
     cluster.format_file("large", &[]);
-    let (here, large) = (cluster.mount("vol"), cluster.mount("large"));
+    let (here, large) = (cluster.mount("vol"), cluster.mount_deferred("large"));
     write_checkpoint(&here.join("checkpoint"));
     fill(&large.join("data/0/0"), 1_000);
     large.unmount();

@@ -76,8 +76,8 @@ impl Two {
     fn new(volume: &str, nodes: usize, flags: &[&str], node_flags: &[&str]) -> Self {
         let cluster = Cluster::with_dirs(nodes, |_, _| None, node_flags);
         cluster.format_file(volume, &["--trash-days", "0"]);
-        let a = Mount::of(&cluster, volume, flags);
-        let b = Mount::of(&cluster, volume, flags);
+        let a = Mount::deferred(&cluster, volume, flags);
+        let b = Mount::deferred(&cluster, volume, flags);
         let mut two = Self {
             cluster,
             a,
@@ -227,7 +227,7 @@ fn those_who_wait_share_objects() {
     let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
     let flags = ["--close-sync", "--metrics", &address];
     let (mut a, b) = (
-        Mount::of(&cluster, "waiters", &flags),
+        Mount::deferred(&cluster, "waiters", &flags),
         cluster.mount("waiters"),
     );
     let puts = || support::metric(&address, "heliofs_blockstore_puts_total");
@@ -413,7 +413,10 @@ fn who_truncates_by_path_gets_a_turn_however_often_the_file_is_opened() {
     support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let _bucket = far_bucket(&cluster, "turn", Duration::from_millis(80));
-    let (a, b) = (cluster.mount("turn"), cluster.mount("turn"));
+    let (a, b) = (
+        cluster.mount_deferred("turn"),
+        cluster.mount_deferred("turn"),
+    );
     let (here, there) = (a.join("log"), b.join("log"));
     File::create(&here).unwrap();
     let over = AtomicBool::new(false);
@@ -577,7 +580,10 @@ fn what_is_overwritten_faster_than_it_is_stored_is_stored_all_the_same() {
     support::always_upload();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let _bucket = far_bucket(&cluster, "header", Duration::from_millis(40));
-    let (a, b) = (cluster.mount("header"), cluster.mount("header"));
+    let (a, b) = (
+        cluster.mount_deferred("header"),
+        cluster.mount_deferred("header"),
+    );
     let file = File::create_new(a.join("file")).unwrap();
     file.write_all_at(&content(1, 100_000), 0).unwrap();
     file.write_all_at(&0u64.to_le_bytes(), 0).unwrap();
@@ -795,7 +801,7 @@ fn what_lies_in_the_metadata_waits_for_no_bucket() {
     let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
     let flags = ["--flush-age", "100ms", "--metrics", &address];
     let two = Two::new("counter", 1, &[], &[]);
-    let a = Mount::of(&two.cluster, "counter", &flags);
+    let a = Mount::deferred(&two.cluster, "counter", &flags);
     let bucket = two.cluster.directory.join("bucket");
     fs::rename(&bucket, two.cluster.directory.join("bucket-away")).unwrap();
     fs::write(&bucket, b"not a directory").unwrap();

@@ -11,7 +11,7 @@ use crate::support::noise;
 #[ignore = "needs root and FUSE"]
 async fn each_sees_what_the_other_has_closed_or_renamed() {
     let cluster = cluster(&[]);
-    let (mount, volume) = (cluster.mount(VOLUME), open(&cluster).await);
+    let (mount, volume) = (cluster.mount_deferred(VOLUME), open(&cluster).await);
     // The mount gets the delegation of this directory, and acknowledges changes in it early.
     fs::create_dir(mount.join("shared")).unwrap();
     let (file, part) = (mount.join("shared/file"), mount.join("shared/part"));

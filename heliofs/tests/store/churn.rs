@@ -152,7 +152,7 @@ fn what_is_stored_stays_near_what_lives() {
     cluster.format_file("churn", &["--trash-days", "0", "--deletion-grace", GRACE]);
     let volume = cluster.volume_url("churn");
     let flags = ["--compact-interval", COMPACT_EVERY, "--cache-size", "64M"];
-    let mount = Mount::of(&cluster, "churn", &flags);
+    let mount = Mount::deferred(&cluster, "churn", &flags);
     // Some of the files are missing at any time, and some are clones of others.
     let files = live_bytes as usize / (BLOCKS_MAX / 2 * BLOCK) / THREADS as usize;
     let began = Instant::now();

@@ -39,6 +39,7 @@ fn segment_keys(gcs: &Emulator) -> Vec<String> {
 #[test]
 #[ignore = "needs root, FUSE and the cloud emulators"]
 fn a_volume_on_gcs_gets_its_key_and_class_from_a_block_store_and_shows_no_secret() {
+    crate::support::always_upload();
     let (gcs, scratch) = (Emulator::gcs(), scratch());
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let (key, url) = (scratch.path().join("key.json"), cluster.volume_url("vol"));

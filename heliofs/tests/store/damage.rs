@@ -109,7 +109,7 @@ fn a_cache_that_has_filled_its_disk_evicts_without_a_free_space_ratio() {
         support::Disk::new(32),
     );
     cluster.format_file("cached", &[]);
-    let writer = Mount::of(&cluster, "cached", &["--close-sync"]);
+    let writer = cluster.mount("cached");
     let (old, new) = (support::noise(8 << 20, 1), content(2));
     fs::write(writer.join("old"), &old).unwrap();
     fs::write(writer.join("new"), &new).unwrap();
@@ -143,7 +143,7 @@ fn a_damaged_object_is_an_error_that_is_logged_and_never_other_bytes() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("objects", &[]);
     // An object for each: files that are stored together share one.
-    let mount = Mount::of(&cluster, "objects", &["--close-sync"]);
+    let mount = cluster.mount("objects");
     for (name, seed) in [("truncated", 1), ("flipped", 2), ("gone", 3), ("sound", 4)] {
         fs::write(mount.join(name), content(seed)).unwrap();
     }

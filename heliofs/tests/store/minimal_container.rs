@@ -176,6 +176,7 @@ fn a_volume_works_without_a_ca_store_over_plain_http_a_private_ca_and_a_proxy() 
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_background_mount_finds_a_ca_that_is_named_by_a_relative_path() {
+    crate::support::always_upload();
     need_root_and_fuse();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let (server, directory) = (PrivateS3::start(), scratch());

@@ -332,7 +332,7 @@ fn sparse_segments_are_compacted_under_readers_and_writers() {
     cluster.format_file("churned", &["--deletion-grace", "0s", "--compress", "lz4"]);
     let bucket = cluster.directory.join("bucket/churned");
     let compacting = ["--compact-interval", "500ms"];
-    let mount = Mount::of(&cluster, "churned", &compacting);
+    let mount = Mount::deferred(&cluster, "churned", &compacting);
     // Nothing of the reader's comes from a cache, and it knows extents that compaction outdates.
     let reader = Mount::of(
         &cluster,
@@ -478,7 +478,7 @@ fn what_was_uploaded_and_overwritten_before_a_commit_leaves_nothing() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("hasty", &["--deletion-grace", "0s"]);
     let bucket = cluster.directory.join("bucket/hasty");
-    let mount = cluster.mount("hasty");
+    let mount = cluster.mount_deferred("hasty");
     let last = content(12 << 20, 9);
     let file = fs::File::create(mount.join("f")).unwrap();
     for round in 0..10 {

@@ -406,6 +406,11 @@ impl Cluster {
         Mount::of(self, volume, &[])
     }
 
+    /// Mounts with `--deferred`, to test deferral or to create many files quickly.
+    pub fn mount_deferred(&self, volume: &str) -> Mount {
+        Mount::deferred(self, volume, &[])
+    }
+
     /// Waits until all nodes have applied the same position of `volume` with the same digest.
     pub fn assert_replicas_equal(&self, volume: &str) {
         let compared = self.compare_replicas(volume, Duration::from_secs(60));

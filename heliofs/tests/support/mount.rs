@@ -26,6 +26,11 @@ impl Mount {
         Self::with_cache(cluster, volume, None, flags)
     }
 
+    /// As [`Mount::of`], with `--deferred`, which `flags` must not repeat.
+    pub fn deferred(cluster: &Cluster, volume: &str, flags: &[&str]) -> Self {
+        Self::of(cluster, volume, &[&["--deferred"], flags].concat())
+    }
+
     /// Mounts with the disk cache in a directory that outlives the mount; `None`: one of its own.
     pub fn with_cache(
         cluster: &Cluster,

@@ -1,4 +1,5 @@
-//! With `--dir-sync` a mount defers no names, and holds a directory only to know which are missing.
+//! By default and with `--dir-sync`, a mount defers no names. It holds a directory only to know
+//! which are missing.
 
 use support::relay::Relay;
 
@@ -8,12 +9,12 @@ use super::*;
 #[ignore = "needs root and FUSE"]
 fn a_new_name_takes_one_round_trip_where_the_mount_is_alone_also_under_a_new_leader() {
     let mut cluster = volume("once", 3);
-    let other = Mount::of(&cluster, "once", &["--dir-sync"]);
+    let other = cluster.mount("once");
     fs::create_dir(other.join("old")).unwrap();
     fs::write(other.join("old/file"), "x").unwrap();
     other.unmount();
     let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
-    let mount = Mount::of(&cluster, "once", &["--dir-sync", "--metrics", &address]);
+    let mount = Mount::of(&cluster, "once", &["--metrics", &address]);
     let asked = || support::metric(&address, "heliofs_fuse_cache_misses_total");
     let mut names = 0..;
     let mut gets_fast = |directory: &str| {
@@ -40,8 +41,13 @@ fn a_far_mount_finds_at_once_what_another_has_made_in_its_directory() {
     let cluster = volume("far", 1);
     let relay = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(25));
     let url = format!("helio://{}/far", relay.address());
-    let far = Mount::at(&url, &cluster.token_file, None, &["--dir-sync"]);
-    let near = Mount::of(&cluster, "far", &["--dir-sync"]);
+    let far = Mount::at(
+        &url,
+        &cluster.token_file,
+        None,
+        &["--deferred", "--dir-sync"],
+    );
+    let near = cluster.mount("far");
     for directory in 0..5 {
         fs::create_dir(far.join(directory.to_string())).unwrap();
         // The first one while the directory is held, the others after that.
@@ -58,7 +64,7 @@ fn a_far_mount_finds_at_once_what_another_has_made_in_its_directory() {
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_was_paused_finds_what_others_have_made_meanwhile() {
     let cluster = volume("paused", 1);
-    let a = Mount::of(&cluster, "paused", &["--dir-sync"]);
+    let a = cluster.mount("paused");
     let b = cluster.mount("paused");
     fs::create_dir(a.join("d")).unwrap();
     File::create_new(a.join("d/own")).unwrap();
@@ -74,7 +80,7 @@ fn a_mount_that_was_paused_finds_what_others_have_made_meanwhile() {
 #[ignore = "needs root and FUSE"]
 fn a_directory_in_which_nothing_is_made_is_returned_unasked() {
     let cluster = volume("unused", 1);
-    let mount = Mount::of(&cluster, "unused", &["-o", "sync"]);
+    let mount = cluster.mount("unused");
     fs::create_dir(mount.join("d")).unwrap();
     wait_for("its return", Duration::from_secs(60), || {
         (commands(&cluster, "unused", "yield") > 0).then_some(())

@@ -42,7 +42,10 @@ fn assert_appends_stop_waiting(cluster: &Cluster, top: &Path, there: &Path) {
 #[ignore = "needs root and FUSE"]
 fn appends_to_old_files_wait_for_nobody_and_are_seen_at_once() {
     let cluster = volume("appends", 1);
-    let (a, b) = (cluster.mount("appends"), cluster.mount("appends"));
+    let (a, b) = (
+        cluster.mount_deferred("appends"),
+        cluster.mount_deferred("appends"),
+    );
     let (top, there) = (a.join("d"), b.join("d"));
     fs::create_dir(&there).unwrap();
     each_file(&there, |path| fs::write(path, "old").unwrap());
@@ -55,7 +58,10 @@ fn appends_to_old_files_wait_for_nobody_and_are_seen_at_once() {
 #[ignore = "needs root and FUSE"]
 fn appends_stop_waiting_although_another_mount_had_the_files_open_at_the_grant() {
     let cluster = volume("appends", 1);
-    let (a, b) = (cluster.mount("appends"), cluster.mount("appends"));
+    let (a, b) = (
+        cluster.mount_deferred("appends"),
+        cluster.mount_deferred("appends"),
+    );
     let (top, there) = (a.join("d"), b.join("d"));
     fs::create_dir(&there).unwrap();
     let mut open = Vec::new();
@@ -79,7 +85,10 @@ fn appends_stop_waiting_although_another_mount_had_the_files_open_at_the_grant()
 #[ignore = "needs root and FUSE"]
 fn what_was_appended_goes_along_when_its_file_leaves_the_directory() {
     let cluster = volume("leaves", 1);
-    let (a, b) = (cluster.mount("leaves"), cluster.mount("leaves"));
+    let (a, b) = (
+        cluster.mount_deferred("leaves"),
+        cluster.mount_deferred("leaves"),
+    );
     type Leave = fn(PathBuf, PathBuf) -> std::io::Result<()>;
     for (name, leave) in [("moved", fs::rename as Leave), ("linked", fs::hard_link)] {
         let top = a.join(format!("of-{name}"));

@@ -7,7 +7,10 @@ use super::*;
 #[ignore = "needs root and FUSE"]
 fn what_was_answered_reaches_a_new_leader_that_has_let_others_in() {
     let mut cluster = volume("late", 3);
-    let (a, b) = (cluster.mount("late"), cluster.mount("late"));
+    let (a, b) = (
+        cluster.mount_deferred("late"),
+        cluster.mount_deferred("late"),
+    );
     let top = a.join("d");
     fs::create_dir(&top).unwrap();
     fs::write(top.join("before"), "x").unwrap();
@@ -37,7 +40,10 @@ fn what_was_answered_reaches_a_new_leader_that_has_let_others_in() {
 #[ignore = "needs root and FUSE"]
 fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since() {
     let mut cluster = volume("since", 3);
-    let (a, b) = (cluster.mount("since"), cluster.mount("since"));
+    let (a, b) = (
+        cluster.mount_deferred("since"),
+        cluster.mount_deferred("since"),
+    );
     let top = a.join("d");
     fs::create_dir(&top).unwrap();
     fs::write(top.join("file"), "of a").unwrap();
@@ -71,7 +77,10 @@ fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since()
 #[ignore = "needs root and FUSE"]
 fn what_was_removed_ahead_and_comes_late_takes_effect_where_others_have_only_looked() {
     let mut cluster = volume("looked", 3);
-    let (a, b) = (cluster.mount("looked"), cluster.mount("looked"));
+    let (a, b) = (
+        cluster.mount_deferred("looked"),
+        cluster.mount_deferred("looked"),
+    );
     let top = a.join("d");
     fs::create_dir(&top).unwrap();
     for name in ["removed", "replaced", "moved"] {
@@ -98,7 +107,10 @@ fn what_was_answered_takes_effect_once_although_its_session_has_ended() {
     const MADE: usize = 150;
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "3s"]);
     cluster.format_file("ended", &["--trash-days", "0"]);
-    let (a, b) = (cluster.mount("ended"), cluster.mount("ended"));
+    let (a, b) = (
+        cluster.mount_deferred("ended"),
+        cluster.mount_deferred("ended"),
+    );
     let node = cluster.nodes[0].process.as_ref().unwrap();
     let mut attempt = 0;
     // A mount defers only for a second after the last response, which a stall may use up.

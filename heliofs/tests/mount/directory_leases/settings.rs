@@ -69,7 +69,7 @@ fn set_acl(path: &Path, entries: &str) {
 fn removals_are_deferred_with_a_trash_and_are_in_it_at_once() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file(VOLUME, &["--trash-days", "1"]);
-    let mount = cluster.mount(VOLUME);
+    let mount = cluster.mount_deferred(VOLUME);
     assert_deferred(&cluster, VOLUME, &mount.join("work"));
     let trash = mount.join(".trash");
     let kept = || -> usize {
@@ -99,7 +99,7 @@ fn removals_are_deferred_with_a_trash_and_are_in_it_at_once() {
 #[ignore = "needs root and FUSE"]
 fn operations_are_deferred_under_and_beside_quotas_which_are_reached_exactly() {
     let cluster = volume(VOLUME, 1);
-    let mount = cluster.mount(VOLUME);
+    let mount = cluster.mount_deferred(VOLUME);
     let team = mount.join("team");
     fs::create_dir(&team).unwrap();
     set_quota(
@@ -134,9 +134,9 @@ fn operations_are_deferred_under_and_beside_quotas_which_are_reached_exactly() {
 fn operations_are_deferred_with_a_directory_token_and_others_see_them() {
     let cluster = volume(VOLUME, 1);
     let tenant = token(&cluster, "tenant", &[VOLUME, "--directory", "/home"]);
-    let mount = Mount::with_token(&cluster, VOLUME, &tenant, &[]);
+    let mount = Mount::with_token(&cluster, VOLUME, &tenant, &["--deferred"]);
     assert_deferred(&cluster, VOLUME, &mount.join("work"));
-    let whole = cluster.mount(VOLUME);
+    let whole = cluster.mount_deferred(VOLUME);
     fs::write(mount.join("work/last"), "last").unwrap();
     assert_eq!(fs::read(whole.join("home/work/last")).unwrap(), b"last");
     let (inside, outside) = (whole.join("home/own"), whole.join("own"));
@@ -152,8 +152,8 @@ fn operations_are_deferred_with_a_directory_token_and_others_see_them() {
 #[ignore = "needs root, FUSE and setfacl"]
 fn operations_are_deferred_under_an_acl_and_inherit_it_as_if_they_had_waited() {
     let cluster = volume(VOLUME, 1);
-    let deferring = cluster.mount(VOLUME);
-    let waiting = Mount::of(&cluster, VOLUME, &["--dir-sync"]);
+    let deferring = cluster.mount_deferred(VOLUME);
+    let waiting = cluster.mount(VOLUME);
     open_to_all(&[&deferring, &waiting]);
     let work = |mount: &Mount, name: &str, acl: &str| {
         fs::create_dir(mount.join(name)).unwrap();
@@ -214,7 +214,7 @@ fn operations_are_deferred_with_all_settings_together_and_through_a_promotion() 
             s3.keys(command)
         })
         .success();
-    let whole = source.mount(VOLUME);
+    let whole = source.mount_deferred(VOLUME);
     assert_deferred(&source, VOLUME, &whole.join("fenced"));
     whole.unmount();
 
@@ -238,7 +238,7 @@ fn operations_are_deferred_with_all_settings_together_and_through_a_promotion() 
         .admin(&format!("{register} {}", tenant.display()))
         .success();
     let both = format!("{url},{}", mirror.volume_url(VOLUME));
-    let mount = Mount::at(&both, &tenant, None, &[]);
+    let mount = Mount::at(&both, &tenant, None, &["--deferred"]);
     set_acl(&mount.path, "d:u:77:rwx");
     assert_deferred(&source, VOLUME, &mount.join("before"));
 

@@ -32,9 +32,10 @@ impl Hosts {
         let link = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(20));
         let url = format!("helio://{}/vol", link.address());
         let monitor = Monitor::on_free_port();
-        let far = Mount::at(&url, &cluster.token_file, None, &monitor.flags());
+        let flags = [&monitor.flags()[..], &["--deferred"]].concat();
+        let far = Mount::at(&url, &cluster.token_file, None, &flags);
         Self {
-            near: cluster.mount("vol"),
+            near: cluster.mount_deferred("vol"),
             far,
             monitor,
             _link: link,

@@ -147,7 +147,7 @@ fn damage_operation_log(mount: &Mount) {
 fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
     let mut cluster = cluster();
     // Otherwise `source` could lose an update of its access time.
-    let mount = Mount::of(&cluster, VOLUME, &["-o", "noatime"]);
+    let mount = Mount::deferred(&cluster, VOLUME, &["-o", "noatime"]);
     let directory = mount.join(defer(&cluster, &mount, |directory| {
         fs::create_dir_all(directory.join("sub/deep")).unwrap();
         for name in ["log", "rewritten", "sub/deep/nested"] {

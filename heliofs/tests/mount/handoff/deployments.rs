@@ -157,7 +157,7 @@ fn a_mount_of_a_mirror_is_upgraded_before_and_after_its_promotion() {
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_cannot_flush_is_not_upgraded_and_keeps_its_data() {
     let cluster = cluster();
-    let mount = cluster.mount(VOLUME);
+    let mount = cluster.mount_deferred(VOLUME);
     let bucket = cluster.directory.join("bucket");
     let away = bucket.with_extension("away");
     fs::rename(&bucket, &away).unwrap();
@@ -257,7 +257,7 @@ fn reloading_a_mount_unit_upgrades_the_mount_from_fstab() {
 mkdir mnt
 mount --bind helpers /sbin
 mount -t tmpfs tmpfs /var/log
-options=_netdev,token-file=$PWD/token,cache-dir=$PWD/cache
+options=_netdev,deferred,token-file=$PWD/token,cache-dir=$PWD/cache
 mount -t heliofs -o $options "$URL" $PWD/mnt
 exec 3>mnt/file
 echo a >&3

@@ -128,7 +128,7 @@ fn files_beneath_a_dead_mount_do_not_keep_the_next_one_from_covering_them() {
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_gives_up_flushes_its_closed_files_and_an_unmount_waits_for_that() {
     let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let (_, outage) = close_unflushed(&cluster, &mount);
     crash_workers(&mount, 5);
     let state = format!("/run/heliofs/{}.json", mount.process.pid());
@@ -149,7 +149,7 @@ fn a_mount_that_gives_up_flushes_its_closed_files_and_an_unmount_waits_for_that(
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_gives_up_flushes_even_if_it_cannot_abort_its_connection() {
     let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let _in_use = File::open(&mount.path).unwrap();
     let (_, outage) = close_unflushed(&cluster, &mount);
     umount2(&mount.path, MntFlags::MNT_DETACH).unwrap();
@@ -162,7 +162,7 @@ fn a_mount_that_gives_up_flushes_even_if_it_cannot_abort_its_connection() {
 #[ignore = "needs root and FUSE"]
 fn a_mount_whose_last_worker_crashes_too_names_the_lost_inodes() {
     let cluster = cluster();
-    let mut mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mut mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let (ino, _outage) = close_unflushed(&cluster, &mount);
     crash_workers(&mount, 6);
     assert_gives_up(&mut mount, &format!("closed files: inodes {ino}\n"));

@@ -126,7 +126,7 @@ fn everything_that_was_acknowledged_survives_crashes_at_random_moments() {
     println!("HELIOFS_SEED={seed}");
     let mut seeds = StdRng::seed_from_u64(seed);
     let cluster = cluster();
-    let (mount, other) = (cluster.mount(VOLUME), cluster.mount(VOLUME));
+    let (mount, other) = (cluster.mount_deferred(VOLUME), cluster.mount(VOLUME));
     // The keeper would give up at the fifth crash.
     for name in ["first", "second", "third", "fourth"] {
         let (model, mut random) = (scratch(), StdRng::seed_from_u64(seeds.random()));

@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use serde_json::json;
 
 use super::losses::{appender, losses};
-use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, read_at, upgrade};
+use super::{DEFERRED, SOON, UNFLUSHED, VOLUME, cluster, errno, read_at, upgrade};
 use crate::support::cluster::HELIOFS;
 use crate::support::secured::Secured;
 use crate::support::{Cluster, Mount, Outage, noise, scratch, wait_for};
@@ -195,7 +195,7 @@ fn assert_closed_files_survive(cluster: &Cluster, mount: Mount, other: &Mount) {
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_is_stopped_during_its_recovery_still_flushes_closed_files() {
     let cluster = cluster();
-    let mut mount = Mount::wrapped(&["env"], &cluster, VOLUME, &UNFLUSHED);
+    let mut mount = Mount::wrapped(&["env"], &cluster, VOLUME, &DEFERRED);
     fs::write(mount.join("closed"), noise(20_000, 1)).unwrap();
     kill(mount.worker(), Signal::SIGKILL).unwrap();
     kill(mount.process.pid(), Signal::SIGTERM).unwrap();
@@ -212,7 +212,13 @@ fn closed_files_survive_crashes_after_an_upgrade() {
     let cluster = cluster();
     let keeper = std::env::var("HELIOFS_KEEPER").unwrap_or_else(|_| HELIOFS.to_owned());
     let wrapper = ["bash", "-c", r#"exec "$0" "${@:2}""#, &keeper];
-    let mount = Mount::wrapped(&wrapper, &cluster, VOLUME, &UNFLUSHED);
+    // Earlier releases defer by default and do not know the flag. An upgrade keeps the mode.
+    let flags = if keeper == HELIOFS {
+        &DEFERRED[..]
+    } else {
+        &UNFLUSHED[..]
+    };
+    let mount = Mount::wrapped(&wrapper, &cluster, VOLUME, flags);
     upgrade(&mount, &["--binary", HELIOFS]);
     assert_closed_files_survive(&cluster, mount, &cluster.mount(VOLUME));
 }
@@ -224,7 +230,7 @@ fn closed_files_survive_crashes_on_an_encrypted_volume() {
     let secrets = scratch();
     let secured = Secured::new(secrets.path(), VOLUME);
     let flags = secured.flags(&UNFLUSHED);
-    let [mount, other] = [(); 2].map(|()| Mount::of(&secured.cluster, VOLUME, &flags));
+    let [mount, other] = [(); 2].map(|()| Mount::deferred(&secured.cluster, VOLUME, &flags));
     assert_closed_files_survive(&secured.cluster, mount, &other);
 }
 
@@ -243,7 +249,7 @@ fn assert_deferred_operations_survive(revive: fn(&mut Cluster, &Mount)) {
     let (mut cluster, model) = (cluster(), scratch());
     fs::write(model.path().join("source"), "source").unwrap();
     extract_and_move(model.path());
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let name = defer(&cluster, &mount, extract_and_move);
     revive(&mut cluster, &mount);
     mount.crash_worker();
@@ -276,7 +282,7 @@ fn operations_whose_response_a_crash_lost_take_effect_once() {
 #[ignore = "needs root and FUSE"]
 fn a_crash_loses_only_the_writes_since_the_last_close() {
     let (cluster, model) = (cluster(), scratch());
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let other = cluster.mount(VOLUME);
     fs::create_dir(mount.join("d")).unwrap();
     let names = ["continued", "idle", "overwritten"];
@@ -315,7 +321,7 @@ fn a_crash_loses_only_the_writes_since_the_last_close() {
 #[ignore = "needs root and FUSE"]
 fn the_source_of_a_rejected_copy_stays_protected_through_crashes_and_an_upgrade() {
     let mut cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let name = defer(&cluster, &mount, move_by_copy);
     drop_requests(&mut cluster, &mount);
     let other = cluster.mount(VOLUME);

@@ -39,14 +39,14 @@ pub(super) fn assert_last_flush_survives(cluster: &Cluster, mut mount: Mount) {
 #[ignore = "needs root and FUSE"]
 fn closed_data_survives_crashes_during_the_last_flush() {
     let cluster = cluster();
-    assert_last_flush_survives(&cluster, Mount::of(&cluster, VOLUME, &UNFLUSHED));
+    assert_last_flush_survives(&cluster, Mount::deferred(&cluster, VOLUME, &UNFLUSHED));
 }
 
 #[test]
 #[ignore = "needs root and FUSE"]
 fn closed_data_that_the_recovery_finds_in_conflict_fails_the_unmount() {
     let cluster = cluster();
-    let mut mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let mut mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let outage = unmount_unflushed(&cluster, &mount);
     mount.process.freeze();
     kill(mount.worker(), Signal::SIGKILL).unwrap();

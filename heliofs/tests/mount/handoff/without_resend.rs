@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use super::session::assert_lock_calls_in_flight_complete;
 use super::unmounted::assert_last_flush_survives;
 use super::{
-    SOON, UNFLUSHED, VOLUME, cluster, errno, in_flight, lock_waiter, locked_file, preload, read_at,
+    DEFERRED, SOON, VOLUME, cluster, errno, in_flight, lock_waiter, locked_file, preload, read_at,
     upgrade,
 };
 use crate::support::{Cluster, Mount, Process, noise, wait_for};
@@ -139,5 +139,5 @@ fn any_other_call_that_was_running_in_a_crash_fails_instead_of_hanging() {
 #[ignore = "needs root and FUSE"]
 fn closed_data_survives_crashes_during_the_last_flush() {
     let cluster = cluster();
-    assert_last_flush_survives(&cluster, mount(&cluster, &UNFLUSHED));
+    assert_last_flush_survives(&cluster, mount(&cluster, &DEFERRED));
 }

@@ -52,7 +52,10 @@ fn a_mount_that_only_takes_staged_data_over_stores_before_an_unlock() {
     let mount = set.mount(HELD);
     write_synced(&mount.join("left"), &content(2, 100_000));
     crash(mount);
-    let (mount, other) = (set.mount(&["--flush-age", "60s"]), set.other());
+    let (mount, other) = (
+        set.mount(&["--deferred", "--flush-age", "60s"]),
+        set.other(),
+    );
     close_under_a_lock(&mount);
     mount.process.freeze();
     finds_what_was_closed(&other);
