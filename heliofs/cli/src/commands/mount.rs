@@ -23,6 +23,7 @@ use crate::locate::mounts::MountNote;
 use crate::locate::saved;
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
+use crate::service::mount::identity::Identity;
 use crate::service::mount::options::{self, Scope, Serving, check_mount_point, mount_only_flags};
 use crate::service::mount::{finish, keeper, program};
 use crate::service::signals::Stop;
@@ -44,7 +45,7 @@ Examples:
 
   # Add the volume to fstab, and change an option of a running mount.
   heliofs init fstab helio://10.0.0.1/photos /mnt/photos -o cache-size=100G --write
-  heliofs upgrade /mnt/photos -o close-sync";
+  heliofs upgrade /mnt/photos -o cache-size=200G";
 
 /// Tells a background mount of a saved name which bucket options were typed, as JSON. They override
 /// the saved ones, which HELIOFS_BUCKET and the like do not.
@@ -87,6 +88,14 @@ impl Options {
         self.settings()
             .no_keeper
             .then_some("it was mounted with --no-keeper")
+    }
+
+    /// Keeps the mode of a running mount. `identity` is empty for a new one.
+    fn inherit_mode(&mut self, identity: &[u8]) -> Outcome {
+        if !identity.is_empty() && Identity::read(identity)?.defers_by_default() {
+            self.serving.given.add_list("deferred", Scope::Mount)?;
+        }
+        Ok(())
     }
 
     /// Applies the flags, `-o`, and the `-o` lists of the mount's `upgrades`.

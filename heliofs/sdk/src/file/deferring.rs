@@ -1,4 +1,4 @@
-//! Closes files as a mount does, for the fleet benchmark. The public API always flushes.
+//! Closes files as a deferring mount does, for the fleet benchmark. The public API always flushes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,13 +12,14 @@ use crate::error::Result;
 use crate::internal::{Role, Setup, attach};
 use crate::volume::{Volume, locate};
 
-/// Opens a client that takes write delegations and reserves space, like a mount with `--dir-sync`.
+/// Opens a client that behaves like a mount with `--deferred --dir-sync`.
 pub fn open_deferring(url: String, config: Config) -> BoxFuture<'static, Result<Volume>> {
     Box::pin(async move {
         config.validate()?;
         let regions = locate(&url, &config).await?;
         let mut setup = Setup::new(config.clone());
-        setup.deferral.close_sync = false;
+        setup.deferral.deferred = true;
+        setup.deferral.dir_sync = true;
         let attached = attach(setup, regions, Role::Mount, "(library)".to_owned()).await?;
         // There is no kernel to notify.
         attached.coherence.close();

@@ -41,7 +41,7 @@ const GATEWAY_CACHE_ENTRIES: usize = 1000;
 /// What a volume is opened for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Only a mount takes write delegations and acknowledges changes before they commit.
+    /// Only a mount can take write delegations and acknowledge changes before they commit.
     Mount,
     /// Only a gateway includes the bucket in its readiness.
     Gateway,
@@ -51,11 +51,22 @@ pub enum Role {
 /// What a mount may acknowledge before it commits. The fields are the flags of the same names.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Deferral {
+    pub deferred: bool,
     pub close_sync: bool,
     pub dir_sync: bool,
     pub writeback: bool,
     pub upload_delay: Duration,
     pub recall_wait: Option<Duration>,
+}
+
+impl Deferral {
+    fn defers_close(self) -> bool {
+        (self.deferred || self.writeback) && !self.close_sync
+    }
+
+    fn defers_names(self) -> bool {
+        (self.deferred || self.writeback) && !self.dir_sync
+    }
 }
 
 /// A [`Config`], with what only the command sets.
@@ -78,13 +89,7 @@ impl Setup {
         Self {
             buckets: BucketAccess::new(config.bucket.clone(), config.source_bucket.clone()),
             key: KeySource::new(move || key.clone().ok_or_else(missing)),
-            deferral: Deferral {
-                close_sync: true,
-                dir_sync: true,
-                writeback: false,
-                upload_delay: Duration::ZERO,
-                recall_wait: None,
-            },
+            deferral: Deferral::default(),
             config,
         }
     }
@@ -201,7 +206,7 @@ pub fn attach_as(
             pid: worker.pid,
             read_only: config.read_only,
             watcher: Some(coherence.clone()),
-            takes_leases: defers && (!deferral.close_sync || deferral.writeback),
+            takes_leases: defers && (deferral.defers_close() || deferral.writeback),
             takes_directories: defers,
             complete: config.mirror_read == MirrorRead::Complete,
             arrival: Some(home.clone()),
@@ -305,8 +310,8 @@ fn fs_options(
             ..CompactionOptions::default()
         }),
         flush_age: config.flush_age,
-        defer_close: !deferral.close_sync,
-        defer_names: !deferral.dir_sync,
+        defer_close: deferral.defers_close(),
+        defer_names: deferral.defers_names(),
         staging: staging.map(|cache| StagingOptions {
             directory: cache.join(&storage.uuid).join("staging"),
             active: deferral.writeback,

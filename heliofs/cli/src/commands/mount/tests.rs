@@ -180,6 +180,7 @@ fn every_switch_honours_its_value() {
 fn other_spellings_and_repeated_options_have_their_documented_meaning() {
     for (list, flags) in [
         ("ro,rw,allow_other", "-r --allow-other"),
+        ("async,defaults", ""),
         ("sync,async", "--close-sync --dir-sync"),
         ("dirsync,relatime", "--dir-sync --atime relatime"),
         ("atime", "--atime strictatime"),
@@ -206,6 +207,29 @@ fn an_upgrade_replaces_the_token_the_proxies_and_a_ca_that_is_gone() {
     );
     let error = upgraded(&["-o", "bucket-ca=/old.pem"], "bucket-ca=/new.pem").unwrap_err();
     assert!(error.message().contains("/new.pem"), "{error}");
+}
+
+#[test]
+fn a_mount_of_an_earlier_release_defers_until_an_upgrade_turns_that_off() {
+    for (version, list, defers) in [
+        (1, "", true),
+        (2, "cache-size=1G", true),
+        (2, "no-deferred", false),
+        (3, "", false),
+        (3, "deferred", true),
+    ] {
+        let mut identity = Identity::default();
+        identity.version = version;
+        let mut options = mount(&[]).unwrap();
+        let inherited = prost::Message::encode_to_vec(&identity);
+        options.inherit_mode(&inherited).unwrap();
+        options.take_options(&[list.to_owned()]).unwrap();
+        assert_eq!(
+            options.settings().deferral.deferred,
+            defers,
+            "{version} {list}"
+        );
+    }
 }
 
 #[test]

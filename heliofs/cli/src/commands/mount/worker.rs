@@ -29,7 +29,7 @@ use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::service::mount::finish;
 use crate::service::mount::identity::{
-    Identity, STATE_VERSION, STATE_VERSION_WITHOUT_REQUESTS, Saved,
+    Identity, STATE_VERSION, STATE_VERSION_WITH_REQUESTS, Saved,
 };
 use crate::service::mount::link::{Descriptors, Link};
 use crate::service::mount::messages::{
@@ -215,6 +215,7 @@ impl Starting {
         let Command::Mount(mut options) = cli.command else {
             return Err(Failure::usage("only `heliofs mount` starts this command"));
         };
+        options.inherit_mode(&self.start.identity)?;
         options.take_options(&self.start.options)?;
         options.use_saved()?;
         log::start(Role::Service, cli.verbose, options.log_file().as_deref())?;
@@ -243,6 +244,7 @@ impl Starting {
         let mounted = async {
             let records = Records::keep(&attached, None)?;
             let mut identity = Identity::default();
+            identity.version = STATE_VERSION;
             // If the cluster does not say so now, the session learns it with its first response.
             identity.epoch = epoch(&session).await.unwrap_or_default();
             let mut connected = options
@@ -470,10 +472,9 @@ impl Starting {
         let requests = connected.record_requests(unanswered.as_ref(), self.start.is_after_crash);
         let requests = requests.while_("record requests for the next worker")?;
         let channel = &connected.channel;
-        identity.version = match requests {
-            Some(_) => STATE_VERSION,
-            None => STATE_VERSION_WITHOUT_REQUESTS,
-        };
+        if requests.is_some() {
+            identity.version = identity.version.max(STATE_VERSION_WITH_REQUESTS);
+        }
         identity.mount_point = note.mount_point.as_os_str().as_bytes().to_vec();
         (identity.init, identity.init_reply) = (channel.init.clone(), channel.init_reply.clone());
         (identity.root, identity.read_only) =

@@ -13,10 +13,14 @@ use crate::show::failure::{Failure, Outcome, While};
 
 /// The version of [`Identity`], [`Saved`] and the crash journal. A release that an earlier one must
 /// not take over from raises it, and keeps reading the lower versions.
-pub(crate) const STATE_VERSION: u32 = 2;
+pub(crate) const STATE_VERSION: u32 = 3;
 
 /// Version 2 only adds the unanswered requests, so a mount that records none can still go back.
-pub(crate) const STATE_VERSION_WITHOUT_REQUESTS: u32 = 1;
+pub(crate) const STATE_VERSION_WITH_REQUESTS: u32 = 2;
+
+/// From this version on, a mount defers only with `--deferred`. An earlier release would silently
+/// start to defer if it took such a mount over.
+const STATE_VERSION_COMMITTING: u32 = 3;
 
 /// What rarely changes. The keeper always has it, because a crash gives no warning.
 #[derive(Clone, PartialEq, Message)]
@@ -120,6 +124,11 @@ impl Identity {
             );
         }
         Ok(identity)
+    }
+
+    /// Whether the mount was started by a release that deferred without being asked.
+    pub(crate) fn defers_by_default(&self) -> bool {
+        self.version < STATE_VERSION_COMMITTING
     }
 
     pub(crate) fn key(&self) -> Option<UnlockedKey> {

@@ -7,7 +7,7 @@ use crate::internal::{While, units};
 use crate::{Error, Result};
 
 /// Options that mount(8), systemd and fstab use among themselves, or that mean nothing to a volume.
-/// `rw` and `async` only name the defaults, so they do not undo `read-only` or `close-sync`.
+/// `rw` and `async` only name the defaults of mount(8), so they neither undo `read-only` nor defer.
 ///
 /// Source: libmount's maps of options (`libmount/src/optmap.c`).
 #[rustfmt::skip]

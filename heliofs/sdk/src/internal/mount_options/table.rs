@@ -72,18 +72,19 @@ const MOUNT: &[Definition] = &[
 
 #[rustfmt::skip]
 const DURABILITY: &[Definition] = &[
+    switch("deferred", |to| to.deferral.deferred = true)
+        .opposite("no-deferred").for_pods()
+        .help("Let close, create, mkdir, rename and unlink return before their commit where no \
+               other client is working. This is faster for scratch trees, builds and distant \
+               mounts. If this host fails or stalls, changes that no fsync has covered can be \
+               lost, and other hosts can read outdated files"),
     switch("close-sync", |to| to.deferral.close_sync = true)
         .aliases(&["sync"]).opposite("no-close-sync").for_pods()
-        .help("close waits until the file's data is durable and committed. By default it \
-               may return earlier if no other mount has the file open, space is reserved, and the \
-               mount's backlog can be uploaded in about a second"),
+        .help("With --deferred or --writeback: keep close as durable as fsync"),
     switch("dir-sync", |to| to.deferral.dir_sync = true)
         .aliases(&["dirsync", "sync"]).opposite("no-dir-sync").for_pods()
-        .help("Make every create, mkdir, rename and unlink wait until a majority of the nodes has \
-               it on disk. By default, such operations are acknowledged before they commit in \
-               directories that this mount created or is the only busy user of. They commit in \
-               order within milliseconds. An fsync of any file or directory waits for them, and \
-               so does access from another client"),
+        .help("With --deferred or --writeback: still make every namespace operation wait for its \
+               commit"),
     value("flush-age", "TIME", |to, it| set(&mut to.config.flush_age, flush_age(it)))
         .by_default("1s").for_pods()
         .help("Flush buffered writes after this time at the latest"),
@@ -92,7 +93,7 @@ const DURABILITY: &[Definition] = &[
         .help("Let fsync return once the data is staged on local disk, in the first cache \
                directory. It is uploaded in the background, also after a crash if you mount the \
                volume again with the same cache directory. If this mount dies, other clients see \
-               the last committed version until then"),
+               the last committed version until then. It implies --deferred"),
     value("upload-delay", "TIME", |to, it| set(&mut to.deferral.upload_delay, upload_delay(it)))
         .by_default("0s")
         .help("With --writeback: how long staged data may wait for its upload unless another \
