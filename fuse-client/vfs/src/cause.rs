@@ -7,11 +7,13 @@ use crate::errno::Errno;
 pub(crate) enum Overtaken {
     /// Another mount has changed the file since its [`Base`].
     Changed,
+    /// The same, and the descriptors that wrote the data now fail.
+    ChangedWhileOpen,
     /// The volume went on without what it was written over, or may have: it was promoted by force in another region.
     Superseded,
     /// The volume, or a quota, has no room for it, and what is kept until there is has grown too large.
     Refused(Errno),
-    /// The file was locked, and the lock is lost: who has it now must find what is stored.
+    /// A lock that may have protected the file is lost: who has it now must find what is stored.
     Unlocked,
     /// The file was removed while no session of this mount had it open.
     Removed,

@@ -60,6 +60,8 @@ pub(crate) struct Promise {
     pub(crate) is_unacknowledged: bool,
     /// Nothing has been written since a `close` returned early.
     pub(crate) is_closed: bool,
+    /// A writer has begun to close the file since the last write. It may ignore the result.
+    pub(crate) has_seen_close: bool,
 }
 
 /// What the file's content is, as far as the server told.

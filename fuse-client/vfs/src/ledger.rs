@@ -121,6 +121,11 @@ impl Ledger {
         self.update(ino, Loss::recovered);
     }
 
+    /// A program has opened the file for writing.
+    pub(crate) fn continued(&self, ino: u64) {
+        self.update(ino, Loss::continued);
+    }
+
     /// The file was emptied, so its former content no longer matters.
     pub(crate) fn emptied(&self, ino: u64) {
         self.update(ino, Loss::emptied);

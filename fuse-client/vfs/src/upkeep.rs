@@ -13,6 +13,7 @@ mod activity;
 mod adopt;
 mod calls;
 mod feature_version;
+mod fence;
 mod queries;
 mod recalls;
 mod reclaim;

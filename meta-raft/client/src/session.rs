@@ -505,6 +505,12 @@ impl Session {
         locked.into_iter().map(Ino).collect()
     }
 
+    /// Whether one of the locks of [`Session::locked`] is a write lock.
+    #[doc(hidden)]
+    pub fn has_write_lock(&self) -> bool {
+        self.shared().state.lock().has_write_lock()
+    }
+
     /// Answers a recall: everything that was written under the lease is committed, or can't be.
     pub fn return_lease(&self, recall: Recalled) {
         self.shared().return_lease(recall);

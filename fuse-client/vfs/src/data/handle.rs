@@ -24,7 +24,7 @@ pub struct FileHandle {
     pub syncs_writes: AtomicBool,
     /// The access time was looked at.
     pub(crate) atime_done: AtomicBool,
-    /// Its file was locked when the session ended, and others may have locked it since: it is of use for nothing but close.
+    /// A lost session has fenced it, so it is of use for nothing but close.
     /// The same holds after a crash that lost its lock or its data.
     pub(crate) lost_lock: AtomicBool,
     /// The number by which the kernel knows it.

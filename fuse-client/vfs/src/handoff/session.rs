@@ -149,12 +149,15 @@ impl Snapshot {
         // A later lock replaces an earlier one where they overlap.
         locks.sort_by_key(|lock| lock.kind() == v1::LockKind::Write);
         let exclusive = locks.iter().filter(|it| it.kind() == v1::LockKind::Write);
-        let exclusive = exclusive.copied().collect();
+        let exclusive: Vec<_> = exclusive.copied().collect();
         let opens = self.opens();
         let resumed = template
             .recover(&identity, last_sequence, locks, &opens, generation)
             .await;
         let Some(session) = resumed.map_err(io::Error::other)? else {
+            if !exclusive.is_empty() {
+                self.break_writers();
+            }
             return Ok(None);
         };
         let record_sequence = move |last| {

@@ -201,7 +201,7 @@ impl Snapshot {
         }
     }
 
-    /// Makes every handle fail that may have written, because committed data may be lost, too.
+    /// Makes every handle fail that may have written, after the loss of commits or of a write lock.
     pub fn break_writers(&mut self) {
         for file in &mut self.files {
             file.is_broken |= file.is_writable;

@@ -13,6 +13,7 @@ impl Kernel {
     pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
         let is_stored = {
             let state = file.inode.lock();
+            file.inode.promise.lock().has_seen_close |= file.is_writable;
             state.pieces.is_empty() && state.lost().is_none()
         };
         if is_stored && self.cx.options.defer_close || self.close_early(file).await {

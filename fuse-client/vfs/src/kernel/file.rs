@@ -293,6 +293,7 @@ impl Kernel {
         };
         if how.write {
             self.note_links(inode, &attr);
+            ledger.continued(ino);
         }
         let mut data_seq = attr.data_seq;
         if how.truncate {
@@ -428,6 +429,8 @@ impl Kernel {
         // A close has just reported rejected data, and the flusher tries again.
         let unsafe_data = {
             let state = inode.lock();
+            // The library releases without a close, and a mapping is written after its close.
+            inode.promise.lock().has_seen_close |= file.is_writable && file.lost_lock().is_none();
             !state.pieces.is_empty() && !inode.is_rejected(&state)
         };
         if unsafe_data

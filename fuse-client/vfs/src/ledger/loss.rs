@@ -159,6 +159,14 @@ impl Loss {
         rest.without(&[Flag::Fsync, Flag::FsyncParent, Flag::RenameTree])
     }
 
+    /// The committed state of a fenced file is intact, so a new writer may build on it.
+    pub(super) fn continued(self) -> Self {
+        if self.has(Flag::Read) || !matches!(self.cause, Cause::LockLost | Cause::Conflict) {
+            return self;
+        }
+        self.without(&[Flag::Publish])
+    }
+
     pub(super) fn reopened(self) -> Self {
         if self.has(Flag::UseUntilReopened) && !self.has(Flag::Use) {
             return self.without(&[Flag::UseUntilReopened, Flag::FsyncParent, Flag::RenameTree]);

@@ -1,22 +1,21 @@
 //! A mount goes on after it has lost its session.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use meta_client::{ClientError, Session};
 
+use super::fence::{Fence, Progress};
 use super::{RENEW_PAUSE, Upkeep};
 use crate::cause::Cause;
 use crate::cause::Overtaken;
 use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
-use crate::inode::InodeState;
+use crate::inode::{Inode, InodeState};
 use crate::ledger::{Flag, Loss};
 
 impl Upkeep {
     /// Goes on with a new session: changes of names that were answered are sent, what is open or dirty here is opened there, and
-    /// uncommitted data is taken up. Locks ended with the old session: files that were locked fail until they are closed, and what is
-    /// uncommitted of them is lost.
+    /// uncommitted data is taken up. Locks ended with the old session, and [`Fence`] says what that costs.
     ///
     /// A planned promotion takes sessions along. One that ended between two epochs was fenced by a forced one: nothing of what was
     /// not committed goes into the later epoch, and who has a file open of which committed data is lost learns it, too.
@@ -25,16 +24,21 @@ impl Upkeep {
     pub(super) async fn adopt(&self, session: &Session) -> Result<(), ClientError> {
         // First, and without a lock: files that are open here may be yet to be made, and calls that hold locks wait for that.
         self.outbox.send_in(session).await?;
-        self.reclaim_early(session).await;
+        let last = self.cx.session();
+        let fence = Fence {
+            locked: last.locked().iter().map(|ino| ino.0).collect(),
+            had_write_lock: last.has_write_lock(),
+        };
+        self.reclaim_early(session, &fence).await;
         // Another mount may be unable to flush a file that is open here. That must not stall this one.
         session.set_reopening(true);
         // Nobody opens or closes meanwhile: each handle is to be counted once.
         let _adoption = self.kernel.adoption.write().await;
         self.data.uploader.segment_ids.discard().await;
         let epoch = self.cx.epoch();
-        let locked: HashSet<u64> = self.cx.session().locked().iter().map(|ino| ino.0).collect();
-        for file in self.kernel.files.all() {
-            if locked.contains(&file.inode.ino) {
+        let files = self.kernel.files.all();
+        for file in &files {
+            if fence.stops(file.inode.ino, file.is_writable) {
                 file.lose_lock();
             }
         }
@@ -72,11 +76,21 @@ impl Upkeep {
                 }
                 !state.pieces.is_empty()
             };
-            let taken = match is_dirty {
-                false => Ok(()),
-                true if found.is_some() && locked.contains(&inode.ino) => Err(Overtaken::Unlocked),
-                true => self.data.take_up(&inode, epoch, &found),
+            if !is_dirty {
+                continue;
+            }
+            let progress = progress_of(&inode);
+            let mut taken = match fence.check(inode.ino, progress) {
+                Err(why) if found.is_some() => Err(why),
+                _ => self.data.take_up(&inode, epoch, &found),
             };
+            if taken == Err(Overtaken::Changed) && progress == Progress::Written {
+                let writers = files
+                    .iter()
+                    .filter(|it| it.is_writable && inode.is(&it.inode));
+                writers.for_each(|file| file.lose_lock());
+                taken = Err(Overtaken::ChangedWhileOpen);
+            }
             lost.extend(taken.err().map(|why| (inode.clone(), why)));
         }
         // Before anybody could commit it in the new session.
@@ -90,17 +104,25 @@ impl Upkeep {
         for (inode, _) in &lost {
             self.data.settle(inode);
         }
+        if fence.had_write_lock {
+            tracing::error!(
+                "a write lock has ended with the session, so all files that were open for writing fail until they are closed"
+            );
+        }
         tracing::info!("resumed with a new session");
         self.data.unprotected.notify_one();
         Ok(())
     }
 
     /// Protects closed files before the adoption, which may wait for a flush that the bucket stalls.
-    async fn reclaim_early(&self, session: &Session) {
+    async fn reclaim_early(&self, session: &Session, fence: &Fence) {
         let last = self.cx.session();
         if session.seen().epoch == last.seen().epoch {
-            let (mut inos, locked) = (self.deferred_files(), last.locked());
-            inos.retain(|ino| !locked.iter().any(|locked| locked.0 == *ino));
+            let mut inos = self.deferred_files();
+            inos.retain(|&ino| {
+                let inode = self.cx.coherence.inodes.get(ino);
+                inode.is_some_and(|it| fence.check(ino, progress_of(&it)).is_ok())
+            });
             self.reclaim(session, inos).await;
         }
     }
@@ -118,5 +140,16 @@ impl Upkeep {
             }
             tokio::time::sleep(RENEW_PAUSE).await;
         }
+    }
+}
+
+fn progress_of(inode: &Inode) -> Progress {
+    let state = inode.lock();
+    if !state.records.is_empty() {
+        Progress::Staged
+    } else if state.handles == 0 || state.is_held_back() || inode.promise.lock().has_seen_close {
+        Progress::Closed
+    } else {
+        Progress::Written
     }
 }

@@ -500,6 +500,11 @@ impl State {
         self.locks.inos()
     }
 
+    pub(super) fn has_write_lock(&self) -> bool {
+        let mut locks = self.locks.held().into_iter().filter_map(|held| held.lock);
+        locks.any(|lock| lock.kind() == v1::LockKind::Write)
+    }
+
     /// Whether an owner holds, or is asking for, locks on an inode.
     pub(super) fn may_hold_locks(&self, ino: u64, owner: u64, flock: bool) -> bool {
         let same = |lock: &v1::Lock| (lock.ino, lock.owner, lock.flock) == (ino, owner, flock);

@@ -67,7 +67,7 @@ impl Data {
     pub(crate) fn give_over(&self, inode: &Inode, why: Overtaken) {
         let mut state = inode.lock();
         let cause = match why {
-            Overtaken::Changed => Some(Cause::Conflict),
+            Overtaken::Changed | Overtaken::ChangedWhileOpen => Some(Cause::Conflict),
             Overtaken::Superseded => Some(Cause::ForcedPromotion),
             Overtaken::Refused(_) => Some(Cause::NoSpace),
             Overtaken::Unlocked => Some(Cause::LockLost),
@@ -142,9 +142,9 @@ fn loss_of(state: &InodeState, why: Overtaken, cause: Option<Cause>) -> Loss {
         return Loss::new(Cause::Removed, errno, &[Flag::Use]);
     };
     let mut loss = Loss::new(cause, errno, &[Flag::List]);
-    if why == Overtaken::Unlocked && state.owed_releases == 0 {
-        // Whoever has the file open learns it from every call.
-        return loss;
+    if matches!(why, Overtaken::Unlocked | Overtaken::ChangedWhileOpen) && !state.is_held_back() {
+        // The writer learns of it from every call, but it may have only an unchecked `close` left.
+        return loss.with(&[Flag::Publish]);
     }
     let is_staged = !state.records.is_empty();
     let is_open = state.handles > 0 && !state.is_held_back();

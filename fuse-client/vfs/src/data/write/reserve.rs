@@ -75,7 +75,7 @@ impl Reservations {
             (promise.reservation, promise.is_unacknowledged) = (None, true);
             self.cx.space.activity.notify_one();
         }
-        promise.is_closed = false;
+        (promise.is_closed, promise.has_seen_close) = (false, false);
         promise.reservation.is_none_or(|(session, scope)| {
             session == self.cx.session.load().id() && {
                 let mut ledger = self.cx.space.of(session);

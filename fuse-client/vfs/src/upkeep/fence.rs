@@ -1,0 +1,39 @@
+//! Which descriptors and which data do not outlive a lost session. Pure.
+
+use std::collections::HashSet;
+
+use crate::cause::Overtaken;
+
+/// How far a program has got with a file's uncommitted data.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Progress {
+    /// Its writer still has the file open, and can be told of a loss.
+    Written,
+    /// A `close` has covered it, whatever that call returned.
+    Closed,
+    /// Some of it is in the staging directory, so an `fsync` may have acknowledged it.
+    Staged,
+}
+
+/// The locks that have ended with the session.
+pub(super) struct Fence {
+    pub(super) locked: HashSet<u64>,
+    /// A write lock may have protected any other file, such as the log of a database.
+    pub(super) had_write_lock: bool,
+}
+
+impl Fence {
+    /// Whether a descriptor fails until it is closed.
+    pub(super) fn stops(&self, ino: u64, is_writable: bool) -> bool {
+        self.locked.contains(&ino) || self.had_write_lock && is_writable
+    }
+
+    /// Fails if the data must not commit even to an unchanged file, because it would appear while
+    /// the next holder has the lock.
+    pub(super) fn check(&self, ino: u64, progress: Progress) -> Result<(), Overtaken> {
+        if progress != Progress::Staged && self.stops(ino, progress == Progress::Written) {
+            return Err(Overtaken::Unlocked);
+        }
+        Ok(())
+    }
+}
