@@ -1,4 +1,6 @@
-//! The only excuse for a lost close: a mount was dead, paused or partitioned from the cluster.
+//! The only excuse for a lost close: a mount with `--deferred` was dead, paused or partitioned.
+//!
+//! Runs with default options record no absences, so their checkers excuse nothing.
 
 use std::ops::RangeInclusive;
 

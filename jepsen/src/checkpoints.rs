@@ -108,7 +108,7 @@ mod tests {
     use crate::history::Kind::{self, Info, Invoke, Ok as Answered};
 
     /// The save lasts from 10 to 20 ms, and the read from 30 to 40 ms.
-    fn is_valid(save: (Method, bool, Kind), absent: RangeInclusive<u64>, found: Found) -> bool {
+    fn save_and_read(save: (Method, bool, Kind), found: Found) -> History<Checkpoint> {
         let (method, syncs_directory, ended) = save;
         let save = Checkpoint::Save {
             file: 1,
@@ -125,9 +125,27 @@ mod tests {
         for (event, at_ms) in history.events.iter_mut().zip([10, 20, 30, 40]) {
             event.at_ms = at_ms;
         }
+        history
+    }
+
+    fn is_valid(save: (Method, bool, Kind), absent: RangeInclusive<u64>, found: Found) -> bool {
         let mut absences = Absences::default();
         absences.add(absent);
-        check(&history, &absences).unwrap() == Verdict::Valid
+        check(&save_and_read(save, found), &absences).unwrap() == Verdict::Valid
+    }
+
+    #[test]
+    fn without_deferral_only_a_save_that_failed_may_be_missing() {
+        for method in [InPlace, Rename, Link, RenameAncestor] {
+            let passes = |ended, found| {
+                let history = save_and_read((method, false, ended), found);
+                check(&history, &Absences::default()).unwrap() == Verdict::Valid
+            };
+            assert!(!passes(Answered, Missing));
+            assert!(!passes(Answered, Incomplete));
+            assert!(passes(Answered, Whole));
+            assert!(passes(Info, Missing));
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! - [`site`]: nodes, an S3 server, two mounts; [`hosts`]: where they run; [`mirror`]: a second region; [`nemesis`]: what breaks them
 //! - [`profile`]: the features of a run, which [`volume`], [`proxies`], [`gateway`] and [`user`] set up; [`probe`]: whether all of it works
+//! - [`mode`]: whether the mounts defer
 //! - [`secrets`]: credentials, including [`tokens`] and [`certificates`]
 //! - [`programs`]: builds and clocks of nodes; [`failpoint`]: system calls at which they fail; [`metrics`]: what they count
 //! - [`crew`]: threads that work meanwhile, and record what they do; [`workload`]: what that is
@@ -16,6 +17,7 @@ pub(crate) mod launch;
 pub(crate) mod matrix;
 pub(crate) mod metrics;
 pub(crate) mod mirror;
+pub(crate) mod mode;
 pub(crate) mod nemesis;
 pub(crate) mod probe;
 pub(crate) mod profile;

@@ -12,6 +12,7 @@ use heliofs_jepsen::Verdict;
 
 use harness::launch::{self, Builds, Watched, launch};
 use harness::matrix::{matrix, tell};
+use harness::mode::Mode;
 use harness::nemesis::{self, Nemesis};
 use harness::profile::{Feature, Profile};
 use harness::run::{Outcome, Plan, run};
@@ -105,6 +106,10 @@ struct Choice {
     /// The number of metadata nodes.
     #[arg(long, default_value = "3", value_parser = clap::builder::PossibleValuesParser::new(["3", "5"]).try_map(|it| it.parse::<usize>()))]
     nodes: usize,
+    /// Mount with `--deferred`, and excuse the changes without fsync that a killed, paused or
+    /// partitioned mount loses.
+    #[arg(long)]
+    deferred: bool,
 }
 
 fn is_root() -> bool {
@@ -138,6 +143,11 @@ impl Choice {
             pause_ms: self.pause,
             faults_min: self.faults,
             nodes: self.nodes,
+            mode: if self.deferred {
+                Mode::Deferred
+            } else {
+                Mode::Strict
+            },
             profile,
             features: profile.features(self.seed),
         }

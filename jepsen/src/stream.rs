@@ -107,7 +107,7 @@ pub fn found(file: u64, bytes: &[u8]) -> Found {
 }
 
 /// Checks every read. `closes`: whether a close counts as a confirmation: it does not
-/// if mounts may die or be partitioned at any time.
+/// if mounts defer, and may die or be partitioned at any time.
 ///
 /// Errors: the record makes no sense.
 pub fn check(history: &History<Growing>, closes: bool) -> Result<Verdict, Malformed> {
@@ -226,6 +226,16 @@ mod tests {
         assert_ne!(check_except(&lost, &absences), Ok(Verdict::Valid));
         absences.add(0..=1);
         assert_eq!(check_except(&lost, &absences), Ok(Verdict::Valid));
+    }
+
+    #[test]
+    fn without_deferral_only_a_close_that_failed_may_lose_data() {
+        for (ended, is_valid) in [(Answered, false), (Info, true)] {
+            let close = (Growing::Close { file: 1, to: 100 }, ended);
+            let short = events(&[APPENDED, close, read(Found::Bytes(99))]);
+            let verdict = check_except(&short, &Absences::default()).unwrap();
+            assert_eq!(verdict == Verdict::Valid, is_valid);
+        }
     }
 
     #[test]

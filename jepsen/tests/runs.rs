@@ -54,7 +54,7 @@ fn ends_with(code: i32, command: &mut Command) -> String {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn closed_files_survive_an_outage_and_none_is_published_half_written() {
-    let words = "run --nemesis long-outage,kill-mount,lose-mount --workload stream,checkpoints --time 1 --seed 2";
+    let words = "run --deferred --nemesis long-outage,kill-mount,lose-mount --workload stream,checkpoints --time 1 --seed 2";
     let words = paced(words, 600, 100);
     ends_with(0, &mut jepsen(&TempDir::new().unwrap(), &words));
 }
@@ -115,6 +115,22 @@ fn caught(script: &str, words: &str) -> String {
 
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
+fn the_strict_check_passes_by_default_and_fails_with_deferred() {
+    let words = "run --nemesis kill-mount,freeze-mount,lose-mount --workload checkpoints --time 1";
+    let words = paced(words, 1000, 100);
+    std::thread::scope(|scope| {
+        scope.spawn(|| ends_with(0, &mut jepsen(&TempDir::new().unwrap(), &words)));
+        // The harness is not told of the option. No timer and no workload flushes before the kill.
+        let told = caught(
+            r#"[ $1 = mount ] && exec "$real" "$@" --deferred --flush-age 1m"#,
+            "run --nemesis kill-mount --workload registers --time 1 --pause 1000",
+        );
+        assert!(told.contains("acknowledged changes are lost"), "{told}");
+    });
+}
+
+#[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn nodes_that_do_not_sync_are_caught_when_power_fails() {
     caught(
         r#"[ $1 = meta ] && exec env -u LD_PRELOAD eatmydata "$real" "$@""#,
@@ -127,7 +143,7 @@ fn nodes_that_do_not_sync_are_caught_when_power_fails() {
 fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
     let told = caught(
         r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
-        "run --nemesis kill-mount --workload stream --time 8 --pause 200",
+        "run --deferred --nemesis kill-mount --workload stream --time 8 --pause 200",
     );
     assert!(told.contains("INVALID: stream"), "{told}");
 }
@@ -137,7 +153,7 @@ fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
 fn mounts_that_give_up_closed_data_in_an_outage_are_caught() {
     let told = caught(
         r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
-        "run --nemesis long-outage --workload registers --pause 300 --time 1",
+        "run --deferred --nemesis long-outage --workload registers --pause 300 --time 1",
     );
     assert!(told.contains("outage-0"), "{told}");
 }

@@ -100,6 +100,9 @@ pub(crate) fn tell(outcome: &Outcome) -> String {
     if *profile != Profile::Basic {
         line(format!("    {profile} profile: {features}"));
     }
+    if outcome.plan.mode.defers() {
+        line("    mounts with --deferred".to_owned());
+    }
     for (what, waits) in &outcome.waits {
         line(format!(
             "    {what} waited for {} ms at most in half of the faults, {} in 99 of 100, {} in all",

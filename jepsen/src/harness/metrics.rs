@@ -19,7 +19,7 @@ pub(crate) const METRICS_PORT: u16 = 9100;
 const EACH: Duration = Duration::from_secs(1);
 
 /// A scrape over TLS starts a process, which takes CPU time from the site.
-const EACH_WITH_TLS: Duration = Duration::from_secs(5);
+const EACH_WITH_TLS: Duration = Duration::from_secs(15);
 
 /// A process that serves metrics.
 pub(crate) struct Target {

@@ -1,6 +1,7 @@
 //! What is broken, for how long, and how it is mended. Each tells what it did, and fails when nothing was hit: a run without a fault
 //! proves nothing.
 
+mod acknowledged;
 mod clients;
 mod combined;
 mod compaction;
@@ -27,6 +28,9 @@ use super::site::{Needs, Site};
 /// How a fault is told under which the bucket answers every request with a final no.
 pub(crate) const REFUSES: &str = "the bucket refuses";
 
+/// The leader revokes the delegations of a mount that has been silent for 10 s.
+const PAST_REVOCATION: Duration = Duration::from_secs(11);
+
 /// One way to break a site.
 pub(crate) struct Nemesis {
     pub(crate) name: &'static str,
@@ -46,7 +50,8 @@ pub(crate) enum Excuse {
     Leaks,
     /// A mount's worker dies, and loses the writes since each file's last close or fsync.
     Writes,
-    /// A mount dies, pauses or is partitioned, and may lose what was closed before it is back.
+    /// A mount dies, pauses or is partitioned. If it defers, it may lose what was closed before it
+    /// is back. Otherwise this excuses no more than `Writes`.
     Closes,
 }
 
@@ -98,7 +103,7 @@ impl Nemesis {
         (self.strike)(site, random);
         site.excused = site.excused.max(self.excuses);
         if self.excuses == Excuse::Closes {
-            site.absences.add(from_ms..=site.now());
+            site.excuse_absence(from_ms);
         }
     }
 }

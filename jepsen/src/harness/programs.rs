@@ -9,6 +9,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 
 use super::launch::Builds;
+use super::mode::Mode;
+use crate::support::cluster::run;
 
 /// What everybody runs who has nothing else.
 const USUAL: &str = "usual";
@@ -93,6 +95,18 @@ impl Programs {
         }
         symlink(OTHER, own).expect("a folder takes a link");
         true
+    }
+
+    /// The flags that give a mount this mode. Releases without `--deferred` defer by default.
+    pub(crate) fn mount_flags(&self, mode: Mode) -> &'static str {
+        let program = self.0.join(MOUNTS);
+        let help = || run(Command::new(&program).args(["mount", "--help"])).out;
+        let defers_by_default = program.exists() && !help().contains("--deferred");
+        match (mode, defers_by_default) {
+            (Mode::Strict, true) => "--close-sync --dir-sync",
+            (Mode::Deferred, false) => "--deferred",
+            _ => "",
+        }
     }
 
     /// The file that all nodes look at.

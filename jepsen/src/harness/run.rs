@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::crew::Crew;
 use super::metrics::Scrapers;
+use super::mode::Mode;
 use super::nemesis::Nemesis;
 use super::profile::{Features, Profile};
 use super::site::{Broken, Site, said};
@@ -37,6 +38,8 @@ pub(crate) struct Plan {
     pub(crate) pause_ms: u64,
     pub(crate) faults_min: usize,
     pub(crate) nodes: usize,
+    #[serde(default)]
+    pub(crate) mode: Mode,
     #[serde(default)]
     pub(crate) profile: Profile,
     /// Recorded, so that a replay does not depend on what a later version draws from the seed.

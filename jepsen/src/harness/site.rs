@@ -22,6 +22,7 @@ use super::gateway::Gateway;
 use super::hosts::{Hosts, MOUNTS, thread_on};
 use super::metrics::{METRICS_PORT, Target};
 use super::mirror::Mirror;
+use super::mode::Mode;
 use super::nemesis::{Excuse, Strike};
 use super::profile::{Feature, Features, Profile};
 use super::programs::Programs;
@@ -81,6 +82,7 @@ pub(crate) struct Site {
     pub(crate) programs: Programs,
     pub(crate) s3: S3,
     pub(crate) secrets: Secrets,
+    pub(crate) mode: Mode,
     pub(crate) profile: Profile,
     pub(crate) features: Features,
     /// Who runs the workloads.
@@ -94,6 +96,8 @@ pub(crate) struct Site {
     /// The most that any of those faults excuses.
     pub(crate) excused: Excuse,
     pub(crate) absences: Absences,
+    /// The number of faults when an operator action last found every client working.
+    pub(crate) served_after: Option<usize>,
     /// What is to strike while the next fault lasts.
     pub(crate) meanwhile: Option<Strike>,
     /// The threads that use the mounts.
@@ -167,6 +171,7 @@ impl Site {
             programs,
             s3,
             secrets,
+            mode: plan.mode,
             profile: plan.profile,
             features: features.clone(),
             user: match features.has(Feature::NonRoot) {
@@ -180,6 +185,7 @@ impl Site {
             faults: Vec::new(),
             excused: Excuse::Nothing,
             absences: Absences::default(),
+            served_after: None,
             meanwhile: None,
             workers: Vec::new(),
             gate: Gate::default(),
@@ -252,8 +258,9 @@ impl Site {
     pub(crate) fn mount(&mut self, slot: usize) {
         // The second one has no disk cache: most of what it reads comes from the bucket.
         let cache = ["1G", "0"][slot];
+        let mode = self.programs.mount_flags(self.mode);
         let flags = format!(
-            "--io-timeout 20s --compact-interval 2s --cache-size {cache} \
+            "--io-timeout 20s --compact-interval 2s --cache-size {cache} {mode} \
              --metrics 0.0.0.0:{METRICS_PORT}"
         );
         // The second one has to learn the new source's address from the former source.
@@ -284,6 +291,14 @@ impl Site {
 
     pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Excuses the closes that a mount may have lost since `from_ms`, but only if it defers them.
+    pub(crate) fn excuse_absence(&mut self, from_ms: u64) {
+        if self.mode.defers() {
+            let period = from_ms..=self.now();
+            self.absences.add(period);
+        }
     }
 
     /// Breaks something for as long as `during` lasts, and remembers when.
@@ -483,6 +498,8 @@ impl Site {
                 Excuse::Leaks => {
                     named("/work/counter-") + named("/work/ledger-") == named("/work/").max(1)
                 }
+                // In either mode, writes that were never closed may be lost. Only the workloads
+                // know which closes succeeded, and their checkers judge those.
                 Excuse::Writes | Excuse::Closes => true,
             }
     }

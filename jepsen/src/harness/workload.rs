@@ -175,7 +175,7 @@ fn grow(stage: &mut Stage<'_>) -> io::Result<Judge> {
 fn count(stage: &mut Stage<'_>) -> io::Result<Judge> {
     let roots = stage.site.roots();
     stage.record(
-        |it, history| locks::counter(&it.site.roots(), history, it.crew),
+        |it, history| locks::counter(&it.site.roots(), it.site.mode, history, it.crew),
         move |history, (), end| {
             Ok(end
                 .last(|| locks::last_count(&roots, history))
@@ -186,8 +186,8 @@ fn count(stage: &mut Stage<'_>) -> io::Result<Judge> {
 
 fn unlink(stage: &mut Stage<'_>) -> io::Result<Judge> {
     stage.record(
-        |it, history| files::unlinked(&it.site.roots(), history, it.crew),
-        |history, (), _| stream::check(&history.history(), false),
+        |it, history| files::unlinked(&it.site.roots(), it.site.mode, history, it.crew),
+        |history, (), _| stream::check(&history.history(), true),
     )
 }
 
@@ -304,7 +304,7 @@ pub(crate) const ALL: &[Workload] = &[
     Workload {
         name: "sequences",
         class: "W10",
-        what: "each sequence of three changes, synced: equal to a local twin",
+        what: "each sequence of three changes, committed: equal to a local twin",
         needs: Needs::Nothing,
         begin: |stage| stage.twins(twins::sequence),
     },

@@ -58,7 +58,7 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
 fn operators_lose_nothing_with_every_feature_enabled() {
     let directory = TempDir::new().unwrap();
     let words = "--profile production run --nemesis promote,rotate,take-snapshot,restore-drill,fill-quota \
-                 --workload registers,stream,objects,prefix --time 1 --seed 2";
+                 --workload registers,stream,objects,prefix --time 1 --seed 2 --deferred";
     let told = ends_with(0, &mut jepsen(&directory, &paced(words, 1000, 300)));
     assert!(told.contains(": 5 faults"), "{told}");
     let plan: Value = serde_json::from_str(&text(&directory, "run-2/plan.json")).unwrap();
@@ -103,7 +103,7 @@ fn vanished_mounts_delay_nobody_and_expire_under_changing_leaders() {
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn programs_that_reopen_their_logs_never_append_after_what_a_crash_lost() {
     let words = "--profile production run --nemesis crash-mount --workload stream --time 1 \
-                 --faults 8 --pause 3 --seed 11";
+                 --faults 8 --pause 3 --seed 11 --deferred";
     let directory = TempDir::new().unwrap();
     let told = ends_with(0, &mut jepsen(&directory, words));
     assert!(told.contains(": 8 faults"), "{told}");

@@ -9,7 +9,8 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Excuse, Nemesis, REFUSES, endure, some_seconds};
+use super::acknowledged::Acknowledged;
+use super::{Excuse, Nemesis, PAST_REVOCATION, REFUSES, endure, some_seconds};
 use crate::harness::crew::INTERRUPT;
 use crate::harness::proxies;
 use crate::harness::secrets::must;
@@ -27,6 +28,14 @@ pub(super) const ALL: &[Nemesis] = &[
         excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: stop_mount,
+    },
+    Nemesis {
+        name: "freeze-mount",
+        class: "N16",
+        what: "SIGSTOP of a mount for longer than its delegations last",
+        excuses: Excuse::Closes,
+        needs: Needs::Nothing,
+        strike: freeze_mount,
     },
     Nemesis {
         name: "bucket",
@@ -122,6 +131,21 @@ fn stop_mount(site: &mut Site, random: &mut StdRng) {
     );
 }
 
+fn freeze_mount(site: &mut Site, random: &mut StdRng) {
+    let slot = some_mount(site, random);
+    let changes = (!site.mode.defers()).then(|| Acknowledged::by(site, slot));
+    site.broken(format!("mount {slot} is frozen"), |site| {
+        let mounted = "it is mounted";
+        site.mounts[slot].as_ref().expect(mounted).process.freeze();
+        sleep(PAST_REVOCATION);
+        if let Some(changes) = changes {
+            changes.expect_committed(site);
+        }
+        let mount = site.mounts[slot].as_ref().expect(mounted);
+        mount.process.signal(Signal::SIGCONT);
+    });
+}
+
 /// Has `end` end a mount's process, and mounts anew.
 pub(super) fn end_mount(site: &mut Site, slot: usize, end: impl FnOnce(&mut Mount)) {
     let mut mount = site.mounts[slot].take().expect("it is mounted");
@@ -133,9 +157,13 @@ pub(super) fn end_mount(site: &mut Site, slot: usize, end: impl FnOnce(&mut Moun
 
 fn kill_mount(site: &mut Site, random: &mut StdRng) {
     let slot = some_mount(site, random);
+    let changes = (!site.mode.defers()).then(|| Acknowledged::by(site, slot));
     site.broken(format!("mount {slot} is killed"), |site| {
         end_mount(site, slot, |mount| mount.process.kill());
     });
+    if let Some(changes) = changes {
+        changes.expect_committed(site);
+    }
 }
 
 fn abort_mount(site: &mut Site, random: &mut StdRng) {
@@ -183,7 +211,7 @@ fn crash_mount(site: &mut Site, random: &mut StdRng) {
         }
         // To other mounts, a recovery that outlasts the delegations is a partition.
         if crashes == CRASHES_SURVIVED || revocations(site) > revoked {
-            site.absences.add(from_ms..=site.now());
+            site.excuse_absence(from_ms);
         }
     });
 }

@@ -2,15 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::thread::sleep;
+use std::thread::{sleep, spawn};
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Excuse, Nemesis, some_seconds};
+use super::acknowledged::Acknowledged;
+use super::{Excuse, Nemesis, PAST_REVOCATION, some_seconds};
 use crate::harness::hosts::{Hosts, MOUNTS, PROXIES};
 use crate::harness::metrics::losses;
+use crate::harness::mode::Mode;
 use crate::harness::probe::eventually;
 use crate::harness::site::{Needs, Site};
 use crate::support::{noise, wait_for};
@@ -62,10 +64,13 @@ pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
         name: "lose-mount",
         class: "N16",
-        what: "a mount is cut off from all nodes until the other one has taken over a file that it writes",
+        what: "a mount is cut off from all nodes until the other one has taken over its files",
         excuses: Excuse::Closes,
         needs: Needs::Nothing,
-        strike: lose_mount,
+        strike: |site, random| match site.mode {
+            Mode::Strict => lose_strict_mount(site, random),
+            Mode::Deferred => lose_deferring_mount(site, random),
+        },
     },
     Nemesis {
         name: "cut-proxy",
@@ -126,8 +131,44 @@ fn one_way(site: &mut Site, random: &mut StdRng) {
     });
 }
 
+/// What the mount acknowledged before the partition is committed, and it acknowledges neither a
+/// `close` nor a `mkdir` during the partition.
+fn lose_strict_mount(site: &mut Site, random: &mut StdRng) {
+    let slot = random.random_range(0..MOUNTS);
+    let changes = Acknowledged::by(site, slot);
+    let mut open = File::create(changes.here.join("open")).expect("nothing is broken");
+    let contested = changes.here.join("contested");
+    let what = format!("mount {slot} is cut off until the other one takes over");
+    site.broken(what, |site| {
+        site.hosts.mount(slot).cut(&site.hosts.nodes.hosts());
+        let mkdir = spawn(move || fs::create_dir(contested));
+        let close = spawn(move || {
+            open.write_all(b"closed")?;
+            Mode::Strict.commit(open)
+        });
+        sleep(PAST_REVOCATION);
+        assert!(site.hosts.dropped() > 0, "the cut links carried nothing");
+        changes.expect_committed(site);
+        site.comes_back(|site| {
+            fs::create_dir(changes.there.join("contested")).expect("the other mount goes on");
+            let returned_early = close.is_finished();
+            site.hosts.heal();
+            wait_for("the end of both calls", Duration::from_secs(120), || {
+                (mkdir.is_finished() && close.is_finished()).then_some(())
+            });
+            let made = mkdir.join().expect("it does not panic");
+            assert!(made.is_err(), "both mounts created the same directory");
+            if close.join().expect("it does not panic").is_ok() {
+                assert!(!returned_early, "a partitioned mount acknowledged a close");
+                let found = fs::read(changes.there.join("open")).expect("the other mount goes on");
+                assert_eq!(found, b"closed", "a close after the partition is lost");
+            }
+        });
+    });
+}
+
 /// The other mount is let in after 10 s of silence, and finds the file as it was stored last. What it stores then stays.
-fn lose_mount(site: &mut Site, random: &mut StdRng) {
+fn lose_deferring_mount(site: &mut Site, random: &mut StdRng) {
     let slot = random.random_range(0..MOUNTS);
     let name = format!("taken-over-{}", site.faults.len());
     let [here, there] = [slot, (slot + 1) % MOUNTS].map(|it| site.roots()[it].read().join(&name));

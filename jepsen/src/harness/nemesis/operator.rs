@@ -63,13 +63,16 @@ pub(super) const ALL: &[Nemesis] = &[
 /// An action that fails, or leaves a client without service, makes the run invalid.
 fn act(site: &mut Site, random: &mut StdRng, what: &str, action: Strike) {
     // An operator would let the site recover from the previous fault first.
-    site.comes_back(|site| expect_service(site, random));
+    if site.served_after != Some(site.faults.len()) {
+        site.comes_back(|site| expect_service(site, random));
+    }
     site.broken(what.to_owned(), |site| {
         site.comes_back(|site| {
             action(site, random);
             expect_service(site, random);
         });
     });
+    site.served_after = Some(site.faults.len());
 }
 
 /// Lets the workloads run while an action is half done.

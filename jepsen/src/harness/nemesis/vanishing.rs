@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::{Excuse, Nemesis, roles, some_seconds};
 use crate::harness::hosts::MOUNTS;
+use crate::harness::mode::Mode;
 use crate::harness::probe::{eventually, expect_service, store, write_and_close};
 use crate::harness::secrets::{must, operate};
 use crate::harness::site::{Needs, Site, VOLUME};
@@ -41,14 +42,12 @@ fn vanish(site: &mut Site, random: &mut StdRng) {
     prepare(&home, &content).expect("nothing is broken");
 
     let token = site.secrets.token_file(Role::Writer, &site.cluster);
-    let mount = || {
-        site.secrets
-            .mount(&site.client_url(), &token, "--cache-size 0")
-    };
+    let flags = format!("--cache-size 0 {}", site.programs.mount_flags(site.mode));
+    let mount = || site.secrets.mount(&site.client_url(), &token, &flags);
     let mut mounts = [(); 3].map(|()| site.hosts.spot().runs(mount));
     let sessions = mounts.each_ref().map(|mount| session_of(site, mount));
     let [_, locker, writer] = mounts.each_ref().map(|it| it.join("work").join(&name));
-    let held = hold(&locker, &writer, &content).expect("nothing is broken");
+    let held = hold(&locker, &writer, &content, site.mode).expect("nothing is broken");
 
     let loses_power: bool = random.random();
     let how = if loses_power {
@@ -81,7 +80,7 @@ fn vanish(site: &mut Site, random: &mut StdRng) {
                 sleep(some_seconds(random, 6.0, 12.0));
                 (!sessions.iter().any(|it| exists(site, it))).then_some(())
             });
-            inherit(&home, &content).expect("using the files of dead mounts");
+            inherit(&home, &content, site.mode).expect("using the files of dead mounts");
             expect_service(site, random);
         });
         site.hosts.heal();
@@ -103,8 +102,8 @@ fn prepare(home: &Path, content: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives one mount a lock and an open, unlinked file, and the other one unflushed changes.
-fn hold(locker: &Path, writer: &Path, content: &[u8]) -> io::Result<[File; 2]> {
+/// Gives one mount a lock and an open, unlinked file, and the other one changes without fsync.
+fn hold(locker: &Path, writer: &Path, content: &[u8], mode: Mode) -> io::Result<[File; 2]> {
     let locked = File::open(locker.join("locker/lock"))?;
     locked.lock()?;
     let unlinked = File::open(locker.join("locker/unlinked"))?;
@@ -113,7 +112,7 @@ fn hold(locker: &Path, writer: &Path, content: &[u8]) -> io::Result<[File; 2]> {
     let own = writer.join("writer/own");
     fs::create_dir(&own)?;
     store(&own.join("synced"), content)?;
-    File::open(&own)?.sync_all()?;
+    mode.commit_directory(&own)?;
     write_and_close(&own.join("part"), content)?;
     fs::rename(own.join("part"), own.join("published"))?;
     Ok([locked, unlinked])
@@ -152,8 +151,9 @@ fn take_lock(site: &Site, random: &mut StdRng, home: &Path, session: &str) {
     );
 }
 
-/// The lock is free, synced data is there, and a published file is whole or missing.
-fn inherit(home: &Path, content: &[u8]) -> io::Result<()> {
+/// The lock is free, synced data is there, and a published file is whole. Only a mount that
+/// defers may have lost its name.
+fn inherit(home: &Path, content: &[u8], mode: Mode) -> io::Result<()> {
     let lock = File::open(home.join("locker/lock"))?;
     eventually("taking a dead mount's lock", || lock.try_lock());
     let own = home.join("writer/own");
@@ -162,7 +162,7 @@ fn inherit(home: &Path, content: &[u8]) -> io::Result<()> {
         "a dead mount's synced file is damaged"
     );
     match fs::read(own.join("published")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) if mode.defers() && error.kind() == io::ErrorKind::NotFound => {}
         found => assert!(found? == content, "a dead mount published a partial file"),
     }
     Ok(())

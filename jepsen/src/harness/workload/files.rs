@@ -14,7 +14,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::harness::crew::{Crew, Lost, attempt};
-use crate::harness::probe::UPLOADED_BYTES;
+use crate::harness::mode::Mode;
+use crate::harness::probe::{UPLOADED_BYTES, write_and_close};
 use crate::harness::site::Roots;
 
 /// Of files that are written whole: inline for good, inline until they are moved, and uploaded.
@@ -152,7 +153,12 @@ fn grow(history: &Recorder<Growing>, process: &str, file: u64, path: &Path, rand
 }
 
 /// Files that lose their name on one mount while the other has them open.
-pub(crate) fn unlinked(roots: &Roots, history: &Arc<Recorder<Growing>>, crew: &mut Crew) {
+pub(crate) fn unlinked(
+    roots: &Roots,
+    mode: Mode,
+    history: &Arc<Recorder<Growing>>,
+    crew: &mut Crew,
+) {
     let (at, history, mut file) = (Arc::clone(roots), Arc::clone(history), 0);
     crew.hire("unlinks", move |process| {
         file += 1;
@@ -160,7 +166,7 @@ pub(crate) fn unlinked(roots: &Roots, history: &Arc<Recorder<Growing>>, crew: &m
             [file, file + 1].map(|it| at[it as usize % 2].read().join(format!("unlinked-{file}")));
         let to = SHORT_LENGTHS[file as usize % 3];
         let write = |op| {
-            fs::write(&here, stream::text(file, 0, to))
+            write_and_close(&here, &stream::text(file, 0, to))
                 .map(|()| op)
                 .map_err(unknown)
         };
@@ -170,9 +176,12 @@ pub(crate) fn unlinked(roots: &Roots, history: &Arc<Recorder<Growing>>, crew: &m
                 .map(|()| op)
                 .map_err(unknown)
         };
-        if !attempt(&history, process, Growing::Append { file, to }, write)
-            || !attempt(&history, process, Growing::Sync { file, to }, sync)
-        {
+        let confirm = || match mode {
+            // The write has ended with a successful close.
+            Mode::Strict => attempt(&history, process, Growing::Close { file, to }, Ok),
+            Mode::Deferred => attempt(&history, process, Growing::Sync { file, to }, sync),
+        };
+        if !attempt(&history, process, Growing::Append { file, to }, write) || !confirm() {
             return;
         }
         attempt(

@@ -11,6 +11,7 @@ use heliofs_jepsen::{Recorder, Verdict};
 
 use super::files::{nothing, unknown};
 use crate::harness::crew::{Crew, attempt};
+use crate::harness::mode::Mode;
 use crate::harness::site::Roots;
 
 /// Holds a number that is written over.
@@ -43,7 +44,12 @@ fn locked(root: &Path, file: u64) -> io::Result<(File, u64)> {
     Ok((open, found))
 }
 
-pub(super) fn counter(roots: &Roots, history: &Arc<Recorder<Counting>>, crew: &mut Crew) {
+pub(super) fn counter(
+    roots: &Roots,
+    mode: Mode,
+    history: &Arc<Recorder<Counting>>,
+    crew: &mut Crew,
+) {
     for name in 0..2 * roots.len() {
         let (at, history, mut file) = (Arc::clone(roots), Arc::clone(history), COUNTER);
         crew.hire(&format!("counts-{name}"), move |process| {
@@ -58,7 +64,7 @@ pub(super) fn counter(roots: &Roots, history: &Arc<Recorder<Counting>>, crew: &m
                 open.write_all_at(&(found + 1).to_be_bytes(), 0)
                     .map_err(unknown)?;
                 // A mount that is killed later takes nothing with it.
-                open.sync_all().map_err(unknown)?;
+                mode.commit(open).map_err(unknown)?;
                 Ok(add(Some(found)))
             });
         });

@@ -1,4 +1,4 @@
-//! The same changes in a directory of the volume and in one of the local disk: once they are synced, the other mount finds what the
+//! The same changes in a directory of the volume and in one of the local disk: once they are committed, the other mount finds what the
 //! local one has, then and at the end of the run. Each directory is recorded as a file with the one version 1.
 
 use std::collections::BTreeMap;
@@ -16,10 +16,12 @@ use rand::{Rng, SeedableRng};
 use super::Stage;
 use super::files::{nothing, unknown};
 use crate::harness::crew::attempt;
+use crate::harness::mode::Mode;
+use crate::harness::probe::write_and_close;
 use crate::harness::site::Roots;
 
 /// Makes the changes with this number in a directory.
-pub(super) type Changes = fn(&Path, u64) -> io::Result<()>;
+pub(super) type Changes = fn(&Path, u64, Mode) -> io::Result<()>;
 
 fn open(path: &Path) -> io::Result<File> {
     File::options()
@@ -30,8 +32,15 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
+/// Opens, changes and closes a file, and also returns the error of `close`.
+fn edit(path: &Path, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    let file = open(path)?;
+    change(&file)?;
+    Ok(nix::unistd::close(file)?)
+}
+
 /// Overwrites, truncations and shared ranges, which leave sparse segments to compaction.
-pub(super) fn rewrite(directory: &Path, number: u64) -> io::Result<()> {
+pub(super) fn rewrite(directory: &Path, number: u64, mode: Mode) -> io::Result<()> {
     let mut random = StdRng::seed_from_u64(number);
     let mut files = [open(&directory.join("a"))?, open(&directory.join("b"))?];
     for step in 0..20 {
@@ -57,18 +66,20 @@ pub(super) fn rewrite(directory: &Path, number: u64) -> io::Result<()> {
             _ => files[0].write_all_at(&stream::text(number << 8 | step, at, at + length), at)?,
         }
     }
-    files.iter().try_for_each(File::sync_all)
+    files.into_iter().try_for_each(|file| mode.commit(file))
 }
 
 /// One of all sequences of three of six changes.
-pub(super) fn sequence(directory: &Path, number: u64) -> io::Result<()> {
+pub(super) fn sequence(directory: &Path, number: u64, mode: Mode) -> io::Result<()> {
     let [a, b] = ["a", "b"].map(|name| directory.join(name));
-    fs::write(&a, stream::text(number, 0, 9_000))?;
+    write_and_close(&a, &stream::text(number, 0, 9_000))?;
     for step in [1, 6, 36] {
         let changed = match number / step % 6 {
-            0 => open(&a)?.write_all_at(&stream::text(step, 0, 6_000), 5_000),
-            1 => fs::write(&b, stream::text(step, 0, 100)),
-            2 => open(&a)?.set_len(7_000),
+            0 => edit(&a, |it| {
+                it.write_all_at(&stream::text(step, 0, 6_000), 5_000)
+            }),
+            1 => write_and_close(&b, &stream::text(step, 0, 100)),
+            2 => edit(&a, |it| it.set_len(7_000)),
             3 => fs::rename(&a, &b),
             4 => fs::hard_link(&a, &b),
             _ => fs::remove_file(&a),
@@ -80,8 +91,12 @@ pub(super) fn sequence(directory: &Path, number: u64) -> io::Result<()> {
             changed => changed?,
         }
     }
-    fs::read_dir(directory)?.try_for_each(|file| File::open(file?.path())?.sync_all())?;
-    File::open(directory)?.sync_all()
+    // This fails if an ENOENT above came from a mount that is gone.
+    let mut files = fs::read_dir(directory)?;
+    if mode.defers() {
+        files.try_for_each(|file| File::open(file?.path())?.sync_all())?;
+    }
+    mode.commit_directory(directory)
 }
 
 /// Links and content by name.
@@ -118,10 +133,12 @@ impl Twins {
             history: Arc::clone(history),
         };
         let (own, mut file) = (twins.clone(), stage.random().random_range(0..1 << 30));
+        let mode = stage.site.mode;
         stage.crew.hire(stage.name, move |process| {
             file += 1;
             let [here, _, local] = own.places(file);
-            let make = |place: &Path| fs::create_dir(place).and_then(|()| changes(place, file));
+            let make =
+                |place: &Path| fs::create_dir(place).and_then(|()| changes(place, file, mode));
             if attempt(
                 &own.history,
                 process,

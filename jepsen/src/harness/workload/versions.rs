@@ -16,6 +16,7 @@ use super::Stage;
 use super::files::{LENGTHS, content_of, nothing, unknown};
 use crate::HELIOFS;
 use crate::harness::crew::{Lost, attempt};
+use crate::harness::mode::Mode;
 use crate::harness::site::VOLUME;
 use crate::harness::tokens::Role;
 use crate::harness::user::as_root;
@@ -64,12 +65,12 @@ fn roots(stage: &Stage<'_>) -> impl Fn(usize) -> PathBuf + Clone + Send + Sync +
     move |slot| roots[slot].read().clone()
 }
 
-/// Saves, syncs and renames.
-fn replace(root: &Path, kind: &str, file: u64, version: u64) -> io::Result<()> {
+/// Saves, commits and renames.
+fn replace(mode: Mode, root: &Path, kind: &str, file: u64, version: u64) -> io::Result<()> {
     let new = root.join(format!("{kind}-{file}.new"));
     let mut written = File::create(&new)?;
     written.write_all(&content(file, version, &LENGTHS))?;
-    written.sync_all()?;
+    mode.commit(written)?;
     fs::rename(&new, root.join(format!("{kind}-{file}")))
 }
 
@@ -79,9 +80,11 @@ fn version_in(root: &Path, kind: &str, file: u64) -> Result<u64, Lost> {
 }
 
 pub(super) fn publish(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let mode = stage.site.mode;
     let (here, there) = (roots(stage), roots(stage));
-    let write =
-        move |who, file, version| replace(&here(who), "publish", file, version).map_err(unknown);
+    let write = move |who, file, version| {
+        replace(mode, &here(who), "publish", file, version).map_err(unknown)
+    };
     hire(stage, history, 2, write, move |who, file| {
         version_in(&there(who), "publish", file)
     });
@@ -126,11 +129,12 @@ fn at_mirror(
 }
 
 pub(super) fn prefix(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let mode = stage.site.mode;
     let root = roots(stage);
     let write = move |who, file, version| {
         // A history without gaps: the next version waits for this one.
         wait_for("a write at the source", Duration::from_secs(180), || {
-            replace(&root(who), "prefix", file, version).ok()
+            replace(mode, &root(who), "prefix", file, version).ok()
         });
         Ok(())
     };
@@ -139,6 +143,7 @@ pub(super) fn prefix(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
 
 /// A write ends when its token was waited for at the mirror, so that its duration is the mirror's lag.
 pub(super) fn tokens(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let mode = stage.site.mode;
     let (root, site) = (roots(stage), stage.site);
     let (source, mirror) = (
         site.client_url(),
@@ -162,7 +167,7 @@ pub(super) fn tokens(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
     };
     let write = move |who, file, version| {
         as_root(spawner::ready);
-        replace(&root(who), "tokens", file, version).map_err(unknown)?;
+        replace(mode, &root(who), "tokens", file, version).map_err(unknown)?;
         ask(&[
             "wait",
             &mirror,
@@ -177,11 +182,12 @@ pub(super) fn tokens(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
 
 /// A writer and a reader use the gateway; the other two a mount.
 pub(super) fn objects(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let mode = stage.site.mode;
     let gateway = stage.site.gateway.as_ref().expect("it is needed");
     let (writer, reader) = (gateway.client.clone(), gateway.client.clone());
     let (here, there) = (roots(stage), roots(stage));
     let write = move |who, file, version| match who {
-        0 => replace(&here(who), "objects", file, version).map_err(unknown),
+        0 => replace(mode, &here(who), "objects", file, version).map_err(unknown),
         _ => writer
             .put(
                 &format!("objects-{file}"),

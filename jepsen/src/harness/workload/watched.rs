@@ -16,18 +16,20 @@ use heliofs_jepsen::{Op, Recorder};
 use super::Stage;
 use super::files::{SHORT_LENGTHS, nothing, unknown};
 use crate::harness::crew::attempt;
+use crate::harness::mode::Mode;
 
 const POLL: Duration = Duration::from_millis(20);
 
 pub(super) fn hire(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
     let (roots, history, mut file) = (stage.site.roots(), Arc::clone(history), 0);
+    let mode = stage.site.mode;
     stage.crew.hire("watches-open-file", move |process| {
         file += 1;
         let name = format!("watched-{file}");
         let [here, there] = [file, file + 1].map(|it| roots[it as usize % 2].read().join(&name));
         let write = |version| {
             attempt(&history, process, Op::Write { file, version }, |op| {
-                overwrite(&here, file, version)
+                overwrite(mode, &here, file, version)
                     .map(|()| op)
                     .map_err(unknown)
             })
@@ -60,14 +62,14 @@ fn lengths(file: u64) -> [u64; 1] {
     [SHORT_LENGTHS[file as usize % SHORT_LENGTHS.len()]]
 }
 
-fn overwrite(path: &Path, file: u64, version: u64) -> io::Result<()> {
+fn overwrite(mode: Mode, path: &Path, file: u64, version: u64) -> io::Result<()> {
     let mut open = File::options()
         .write(true)
         .create(true)
         .truncate(false)
         .open(path)?;
     open.write_all(&content(file, version, &lengths(file)))?;
-    open.sync_all()
+    mode.commit(open)
 }
 
 fn version_in(mut open: &File, file: u64) -> io::Result<u64> {

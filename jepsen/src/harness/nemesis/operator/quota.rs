@@ -86,8 +86,8 @@ impl Limited {
     fn create(site: &Site, prefix: &str) -> Self {
         let limited = Self(format!("{prefix}-{}", site.faults.len()));
         let directory = limited.on_mount(site, 0);
-        let create =
-            || fs::create_dir(&directory).and_then(|()| File::open(&directory)?.sync_all());
+        let mode = site.mode;
+        let create = || fs::create_dir(&directory).and_then(|()| mode.commit_directory(&directory));
         site.user.does(create).expect("creating a directory");
         limited
     }
