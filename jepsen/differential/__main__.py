@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 
 from .cluster import ClusterError
-from .runner import FAULTS, Runner, Settings, say
+from .runner import FAULTS, MOUNT_FAULTS, Runner, Settings, say
 from .scenes import SCENES
 
 JEPSEN = Path(__file__).resolve().parent.parent
@@ -42,7 +42,9 @@ def parse_options() -> argparse.Namespace:
     add("--time", type=int, default=300, metavar="SECONDS", help="the minimum duration")
     add("--mounts", type=int, choices=(2, 3), default=3, help="the number of mounts")
     add("--scenes", type=some_of(SCENES), default=",".join(SCENES), help="what the programs do")
-    add("--faults", type=some_of([*FAULTS, "none"]), default=",".join(FAULTS), help="or none")
+    faults = [*FAULTS, *MOUNT_FAULTS, "none"]
+    add("--faults", type=some_of(faults), default=",".join(FAULTS), help=", ".join(faults))
+    add("--deferred", action="store_true", help="mount with --deferred, and excuse what it risks")
     add("--mount-flags", type=shlex.split, default="", help="as in --mount-flags=--writeback")
     add("--encrypt", action="store_true", help="use an encrypted volume")
     add("--csi", action="store_true", help="mount a claim as the Helm chart's pods do")
@@ -50,6 +52,15 @@ def parse_options() -> argparse.Namespace:
     add("--dir", type=Path, default="chaos-runs/differential", help="for the logs of a failure")
     add("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
+    options.deferred |= "--writeback" in options.mount_flags
+    if options.deferred and set(options.faults) & set(MOUNT_FAULTS):
+        parser.error(f"mounts that defer may lose changes in {', '.join(MOUNT_FAULTS)}; omit those")
+    if options.csi and {"partition", "kill-mount"} & set(options.faults):
+        parser.error("partition and kill-mount do not work with --csi")
+    if "kill-mount" in options.faults and options.scenes != ["outputs"]:
+        parser.error("kill-mount ends locks and descriptors, so it needs --scenes outputs")
+    if "partition" in options.faults and not shutil.which("nft"):
+        parser.error("partition needs nft in PATH; install nftables")
     if options.time <= 0:
         parser.error("--time must be above 0")
     if not options.inside and not (
@@ -69,7 +80,8 @@ def run_inside(options: argparse.Namespace) -> int:
         hosts=list("abc"[: options.mounts]),
         scenes=options.scenes,
         faults=options.faults,
-        mount_flags=options.mount_flags,
+        mount_flags=options.mount_flags + ["--deferred"] * options.deferred,
+        defers=options.deferred,
         encrypt=options.encrypt,
         csi=options.csi,
         keep_going=options.keep_going,

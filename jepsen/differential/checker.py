@@ -52,10 +52,17 @@ def reports_crash(event: Event, events: Sequence[Event], faults: Sequence[Fault]
     return False
 
 
+def met_dead_mount(event: Event, faults: Sequence[Fault]) -> bool:
+    """Whether the call ran while its own mount was dead, or used a descriptor of the dead mount."""
+    kills = (it for it in faults if it.kind == "kill-mount" and it.target == event.actor.host)
+    is_stale = event.got == Error("ENOTCONN") and event.call.name not in ("open", "mkdir")
+    return any(it.began <= event.ended and (is_stale or event.began <= it.ended) for it in kills)
+
+
 def recovered_late(since: float, faults: Sequence[Fault], revocations: Sequence[float]) -> bool:
     """Whether the leader has stopped waiting for a crashed mount since that moment.
 
-    Other mounts then see the last committed version of what it had closed, as in a partition.
+    If it defers, other mounts then see the last committed version of what it had closed.
     """
     crashes = (it for it in faults if it.kind == "crash")
     return any(max(since, it.began) <= at <= it.ended for it in crashes for at in revocations)
@@ -69,7 +76,7 @@ def violation(events: Sequence[Event], faults: Sequence[Fault]) -> Event | None:
     """
     for event in events:
         if event.got != event.expected:
-            if not reports_crash(event, events, faults):
+            if not (reports_crash(event, events, faults) or met_dead_mount(event, faults)):
                 return event
             if not event.actor.is_reader:
                 break

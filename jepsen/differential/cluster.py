@@ -18,6 +18,10 @@ NODES = {node: f"127.0.0.1:700{node}" for node in (1, 2, 3)}
 CONTAINED = "b"
 OWN_MOUNTS = "/proc/self/ns/mnt"
 PATIENCE = 240
+# In seconds. A silent mount loses its delegations after 10, and its session and locks after 30.
+SILENCE = 11
+# All processes share loopback, so the packet filter recognizes a mount by its group.
+GROUPS = {"a": 7101, "b": 7102, "c": 7103}
 # The manual tells the operator to try again after these.
 BUSY = ("waiting for a file lock", "did not finish in time")
 
@@ -119,16 +123,45 @@ class Mount:
         self._beside("sh", "-c", f"kill -KILL {before}")
         self.worker(other_than=before)
 
+    def freeze(self) -> None:
+        worker = self.worker()
+        self._beside("sh", "-c", f"kill -STOP {worker} && sleep {SILENCE} && kill -CONT {worker}")
 
-def mount_directly(program: str, url: str, host: str, flags: Sequence[str]) -> Mount:
+    def partition(self) -> None:
+        """Drops every packet that the mount sends. It must have its own group."""
+        hook = "type filter hook output priority 0"
+        rule = f"meta skgid {GROUPS[self._host]} counter drop"
+        run("nft", f"add table inet cut; add chain inet cut out {{ {hook}; }}")
+        run("nft", f"add rule inet cut out {rule}")
+        time.sleep(SILENCE)
+        counted = run("nft", "list table inet cut")
+        run("nft", "delete table inet cut")
+        if "packets 0 " in counted:
+            raise ClusterError(f"the partition of mount {self._host} dropped nothing")
+
+    def kill(self) -> None:
+        """Kills the keeper, and thereby the worker. The mount must not be in a container."""
+        self._process.kill()
+        self._process.wait()
+        run("umount", "--lazy", "--no-canonicalize", "--internal-only", self._point)
+
+
+def mount_directly(
+    program: str, url: str, host: str, flags: Sequence[str], own_group: bool = False
+) -> Mount:
     point = os.path.abspath(f"{host}/mnt")
-    os.makedirs(point)
+    os.makedirs(point, exist_ok=True)
     command = [program, "mount", url, "vol", point, *flags]
     command += ["--cache-dir", os.path.abspath(f"{host}/cache")]
+    if own_group:
+        command = ["setpriv", f"--regid={GROUPS[host]}", "--keep-groups", *command]
     if host == CONTAINED:
         run("mount", "--bind", "--make-shared", host, host)
         command = contained(command, own_pids=True)
     return Mount(program, host, point, start(host, *command))
+
+
+Attach = Callable[[str, str, str, Sequence[str]], Mount]
 
 
 class Cluster:
@@ -139,7 +172,7 @@ class Cluster:
         hosts: Sequence[str],
         mount_flags: Sequence[str],
         encrypt: bool,
-        attach: Callable[[str, str, str, Sequence[str]], Mount],
+        attach: Attach,
     ) -> None:
         self._program = program
         self._nodes = {node: self._start(node) for node in range(1, nodes + 1)}
@@ -152,9 +185,13 @@ class Cluster:
             os.environ["HELIOFS_PASSPHRASE"] = "a passphrase for tests"
             flags.append("--encrypt")
         run(program, "format", self._url, "vol", *flags)
-        self.mounts = {host: attach(program, self._url, host, mount_flags) for host in hosts}
+        self._attach, self._mount_flags = attach, mount_flags
+        self.mounts = {host: self._mount(host) for host in hosts}
         for mount in self.mounts.values():
             mount.worker()
+
+    def _mount(self, host: str) -> Mount:
+        return self._attach(self._program, self._url, host, self._mount_flags)
 
     def _start(self, node: int) -> "subprocess.Popen[bytes]":
         flags = ["--id", str(node), "--data-dir", f"node{node}", "--listen", NODES[node]]
@@ -174,6 +211,12 @@ class Cluster:
 
     def transfer(self) -> None:
         self._insist("raft", "transfer", self._url, str(self._leader() % len(NODES) + 1))
+
+    def kill_mount(self, host: str) -> None:
+        before = self.mounts[host].worker()
+        self.mounts[host].kill()
+        self.mounts[host] = self._mount(host)
+        self.mounts[host].worker(other_than=before)
 
     def kill_leader(self) -> None:
         node = self._leader()

@@ -4,15 +4,17 @@ import itertools
 import os
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from random import Random
 
 from .calls import Event, Fault
 from .checker import recovered_late, violation
-from .cluster import Cluster, ClusterError, mount_directly, revocations
+from .cluster import CONTAINED, Attach, Cluster, ClusterError, mount_directly, revocations
 from .pods import publish
 from .program import Hung
 from .report import difference, timeline
@@ -20,6 +22,8 @@ from .scenes import SCENES
 from .team import Team
 
 FAULTS = ("upgrade", "crash", "transfer", "kill")
+# These take long, so they run only on request.
+MOUNT_FAULTS = ("freeze", "partition", "kill-mount")
 # A keeper gives up after five crashes within a minute.
 CRASH_SPACING = 20
 # On a slow machine, a run takes longer instead of checking nothing between two faults.
@@ -35,6 +39,7 @@ class Settings:
     scenes: list[str]
     faults: list[str]
     mount_flags: list[str]
+    defers: bool
     encrypt: bool
     csi: bool
     keep_going: bool
@@ -63,7 +68,8 @@ class Runner:
         os.umask(0o022)
         os.chmod(".", 0o711)
         nodes = 3 if {"transfer", "kill"} & set(settings.faults) else 1
-        attach = publish if settings.csi else mount_directly
+        direct = partial(mount_directly, own_group="partition" in settings.faults)
+        attach: Attach = publish if settings.csi else direct
         self._cluster = Cluster(
             settings.program, nodes, settings.hosts, settings.mount_flags, settings.encrypt, attach
         )
@@ -93,7 +99,7 @@ class Runner:
                 counts += f", {it.late_recoveries} ended by a late recovery"
             say(f"{scene}: {it.calls} calls in {it.rounds} rounds, {counts}")
         kinds = [it.kind for it in self._faults]
-        say("faults: " + ", ".join(f"{kinds.count(it)} {it}" for it in FAULTS))
+        say("faults: " + ", ".join(f"{kinds.count(it)} {it}" for it in self._settings.faults))
         return survived and not any(it.failures for it in self._tallies.values())
 
     def _disturb(self) -> None:
@@ -105,7 +111,8 @@ class Runner:
             self._let_work(random.uniform(2, 8))
             if self._over.is_set() or (count >= len(kinds) and time.monotonic() >= deadline):
                 return
-            self._inject(kind, random.choice(settings.hosts))
+            hosts = [it for it in settings.hosts if kind != "kill-mount" or it != CONTAINED]
+            self._inject(kind, random.choice(hosts))
         self._let_work(settings.seconds)
 
     def _let_work(self, seconds: float) -> None:
@@ -115,12 +122,16 @@ class Runner:
 
     def _inject(self, kind: str, host: str) -> None:
         mount = self._cluster.mounts[host]
-        target, action = {
+        actions: dict[str, tuple[str, Callable[[], None]]] = {
             "upgrade": (host, mount.upgrade),
             "crash": (host, mount.crash),
             "transfer": ("the leader", self._cluster.transfer),
             "kill": ("the leader", self._cluster.kill_leader),
-        }[kind]
+            "freeze": (host, mount.freeze),
+            "partition": (host, mount.partition),
+            "kill-mount": (host, partial(self._cluster.kill_mount, host)),
+        }
+        target, action = actions[kind]
         earlier = [it for it in self._faults if it.kind == kind == "crash" and it.target == host]
         if earlier and self._over.wait(earlier[-1].began + CRASH_SPACING - time.monotonic()):
             return
@@ -135,7 +146,7 @@ class Runner:
                 if self._over.is_set():
                     return
                 syncs = not SCENES[scene].relies_on_close or number % 3 == 0
-                self._episode(scene, f"{scene}-{number}", syncs)
+                self._episode(scene, f"{scene}-{number}", self._settings.defers and syncs)
         except Hung as error:
             self._tallies[scene].failures += 1
             say(f"FAILED {scene}: {error}")
@@ -147,14 +158,15 @@ class Runner:
         settings, team, tally = self._settings, self._teams[scene], self._tallies[scene]
         history: list[Event] = []
         team.enter(name)
-        drawn = SCENES[scene](f"{settings.seed}/{name}", settings.hosts, syncs)
+        drawn = SCENES[scene](f"{settings.seed}/{name}", settings.hosts, syncs, settings.defers)
+        may_lose = settings.defers and not syncs
         for turns in drawn.episode(self._over.is_set):
             events = team.play(turns)
             history += events
             tally.rounds += 1
             tally.calls += sum(it.call.name != "idle" for it in events)
             differs = any(it.got != it.expected for it in events)
-            if differs and not syncs and recovered_late(began, self._faults, revocations()):
+            if differs and may_lose and recovered_late(began, self._faults, revocations()):
                 tally.late_recoveries += 1
                 # A rejected name would fail the removals of later episodes.
                 has_directory = history[0].got == history[0].expected

@@ -24,10 +24,13 @@ class Scene(ABC):
     relies_on_close = False
     lock_kinds: tuple[str, ...] = ("flock", "posix", "ofd")
 
-    def __init__(self, seed: str, hosts: Sequence[str], syncs_closes: bool = False) -> None:
+    def __init__(
+        self, seed: str, hosts: Sequence[str], syncs_closes: bool = False, defers: bool = False
+    ) -> None:
         self.random = Random(seed)
         self.draw = Draw(self.random)
         self.syncs_closes = syncs_closes
+        self.defers = defers
         self.readers = [it for it in cast(hosts) if it.is_reader]
         self.writers = [it for it in cast(hosts) if not it.is_reader]
         self.kind = self.random.choice(self.lock_kinds)
@@ -52,9 +55,10 @@ class Scene(ABC):
 
     def create(self) -> list[Call]:
         calls = [call("mkdir", "")]
+        sync = [call("fsync", "new")] if self.defers else []
         for file in self.files:
             write = call("write", "new", self.initial_size, self.draw.tag())
-            calls += opened(file, write, call("fsync", "new"), flags="WRONLY|CREAT|EXCL")
+            calls += opened(file, write, *sync, flags="WRONLY|CREAT|EXCL")
         return calls
 
     def attach(self, actor: Actor) -> list[Call]:
@@ -305,7 +309,7 @@ class Names(Reopen):
 class Outputs(Reopen):
     """Each program fills a new directory, which nobody else uses until the next stage reads it.
 
-    Meanwhile every mount has closed, unflushed data for a crash to find.
+    Meanwhile a mount that defers has closed, unflushed data for a fault to find.
     """
 
     files = ("f",)

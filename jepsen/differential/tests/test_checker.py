@@ -54,6 +54,23 @@ class Checker(unittest.TestCase):
         for made in (call("mkdir", "d"), call("open", "f", "f", "WRONLY|CREAT")):
             self.rejects_last([Event(A, made, None, None, 0, 1), read(A, EIO)], CRASH)
 
+    def test_no_fault_of_a_mount_excuses_a_lost_close_or_name(self):
+        close = Event(A, call("close", "f"), None, None, 1, 1.5)
+        mkdir = Event(A, call("mkdir", "d"), None, None, 0, 1)
+        again = Event(B, call("mkdir", "d"), Error("EEXIST"), None, 2, 5)
+        for kind in ("crash", "freeze", "partition", "kill-mount"):
+            faults = [Fault(kind, "a", 2, 3)]
+            self.rejects_last([mkdir, again], faults)
+            for got in (b"", EIO, Error("ENOENT")):
+                self.rejects_last([WRITE, close, read(A, got)], faults)
+                self.rejects_last([WRITE, close, read(B, got, began=2)], faults)
+
+    def test_calls_may_fail_on_a_killed_mount_but_not_on_a_silent_one(self):
+        for failed in (read(A, EIO, began=2), read(A, Error("ENOTCONN"))):
+            self.assertIsNone(violation([failed], [Fault("kill-mount", "a", 2, 3)]))
+            for kind, began in (("freeze", 2), ("partition", 2), ("kill-mount", 6)):
+                self.rejects_last([failed], [Fault(kind, "a", began, began + 1)])
+
     def test_only_a_revocation_during_a_crash_in_the_episode_is_a_late_recovery(self):
         self.assertTrue(recovered_late(0, CRASH, [2.5]))
         self.assertFalse(recovered_late(0, CRASH, [1, 4]))
