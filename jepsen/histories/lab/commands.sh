@@ -111,8 +111,11 @@ limited() { timeout -s KILL 30 bash -c '"$@"' - "$@"; }
 
 # VERSION: even versions are uploaded at once. Odd ones commit inline, and half of those stay there.
 content() { seq "$1" $(($1 + ($1 % 4 == 3 ? 100 : $1 % 2 ? 15000 : 25000))); }
-store() { content "$2" | dd of="mnt/new-$1" bs=1M iflag=fullblock conv=fsync status=none && mv "mnt/new-$1" "mnt/$1" && sync mnt; }
-erase() { rm -f "mnt/$1" && sync mnt; }
+store() { content "$2" | dd of="mnt/new-$1" bs=1M iflag=fullblock status=none && mv "mnt/new-$1" "mnt/$1" && commit_deferred; }
+erase() { rm -f "mnt/$1" && commit_deferred; }
+# Releases without the option --deferred defer by default.
+[[ $("$HELIOFS" mount --help) == *--deferred* ]] || export DEFERS=1
+commit_deferred() { [[ -z ${DEFERS-} ]] || sync mnt; }
 
 # Prints a line such as `files: f1=4 f2=damaged`, after comparing every byte.
 list() {
@@ -129,9 +132,9 @@ list() {
     done
     echo "files:$found"
 }
-export -f content store erase list
+export -f content store erase commit_deferred list
 
-# SITE store NAME VERSION, or SITE erase NAME: changes a file and syncs it.
+# SITE store NAME VERSION, or SITE erase NAME: changes a file and commits it.
 change() {
     attach "${!1}/vol" || return
     limited "${@:2}"
@@ -140,7 +143,7 @@ change() {
     return "$status"
 }
 
-# SITE: lists the files, and prints `writable` if the cluster acknowledges a synced write.
+# SITE: lists the files, and prints `writable` if the cluster acknowledges a committed write.
 visit() {
     attach "${!1}/vol" || return
     limited list
