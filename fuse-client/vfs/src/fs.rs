@@ -251,6 +251,10 @@ impl Fs {
         exchange: bool,
         caller: Caller,
     ) -> FsResult<()> {
+        self.kernel.collect_pages_at(from).await?;
+        if exchange {
+            self.kernel.collect_pages_at(to).await?;
+        }
         self.names
             .rename(from, to, no_replace, exchange, caller)
             .await
@@ -264,6 +268,7 @@ impl Fs {
         name: &[u8],
         caller: Caller,
     ) -> FsResult<Entry> {
+        self.kernel.collect_pages(ino).await?;
         self.names.link(ino, parent, name, caller).await
     }
 

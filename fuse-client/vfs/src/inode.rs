@@ -42,6 +42,8 @@ pub struct Inode {
     pub(crate) is_linked: AtomicBool,
     /// Locked after `state`, never before.
     pub(crate) promise: Mutex<Promise>,
+    /// Locked after `state`, never before.
+    pub(crate) mapping: Mutex<Mapping>,
     /// It is set while data is neither committed nor staged, and changes only under the lock of `state`.
     unsynced: Mutex<Option<Mark>>,
     /// Locked after `state`, never before.
@@ -62,6 +64,25 @@ pub(crate) struct Promise {
     pub(crate) is_closed: bool,
     /// A writer has begun to close the file since the last write. It may ignore the result.
     pub(crate) has_seen_close: bool,
+}
+
+/// What is known of mappings that outlive their descriptors.
+#[derive(Debug, Default)]
+pub(crate) struct Mapping {
+    /// The last `close` that may have left a mapping behind, or the last page that came after one.
+    pub(crate) closed_at: Option<Instant>,
+    /// The dirty data includes such a page.
+    has_data: bool,
+}
+
+impl Mapping {
+    /// Notes a write. `is_first`: the file had no dirty data.
+    pub(crate) fn written(&mut self, is_first: bool, is_mapped: bool) {
+        self.has_data &= !is_first;
+        if is_mapped && self.closed_at.is_some() {
+            (self.closed_at, self.has_data) = (Some(Instant::now()), true);
+        }
+    }
 }
 
 /// What the file's content is, as far as the server told.
@@ -202,6 +223,7 @@ impl Inode {
             staging: tokio::sync::Mutex::new(()),
             is_linked: AtomicBool::default(),
             promise: Mutex::default(),
+            mapping: Mutex::default(),
             unsynced: Mutex::default(),
             extent_cache: Mutex::default(),
             extent_memory,
@@ -219,6 +241,11 @@ impl Inode {
     /// locked the state.
     pub(crate) fn mark_synced(&self) {
         *self.unsynced.lock() = None;
+    }
+
+    /// Whether a mapping has written data that no `close` will flush. `state` is this inode's.
+    pub(crate) fn has_closed_mapped_data(&self, state: &InodeState) -> bool {
+        !state.pieces.is_empty() && self.mapping.lock().has_data
     }
 
     /// Frees the memory of what is in records. Not while something is being staged: its record may yet turn out to be of no use.

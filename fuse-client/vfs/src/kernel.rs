@@ -3,7 +3,7 @@
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
 //! - `reopen`: opens by a path that another mount has changed meanwhile
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
-//! - `refresh`: the size, permissions and pages that it has of files
+//! - `refresh`: the size, permissions and pages that it has of files; `mappings`: its dirty pages
 
 mod access;
 mod close;
@@ -13,6 +13,7 @@ pub mod file;
 pub mod lock;
 mod lock_waits;
 mod locked_ranges;
+mod mappings;
 mod moves;
 pub(crate) mod refresh;
 mod reopen;

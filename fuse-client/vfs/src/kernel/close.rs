@@ -11,6 +11,9 @@ use crate::inode::Inode;
 
 impl Kernel {
     pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
+        if file.is_writable {
+            self.note_close(&file.inode);
+        }
         let is_stored = {
             let state = file.inode.lock();
             file.inode.promise.lock().has_seen_close |= file.is_writable;

@@ -151,6 +151,7 @@ impl Kernel {
                 state.pieces.write(offset, data, segment_bytes as usize)
             };
             state.mtime = Some(self.cx.clock.now());
+            inode.mapping.lock().written(first, how.uid.is_none());
             if first || how.uid.is_some() {
                 state.writer = how.uid;
             }

@@ -110,9 +110,12 @@ impl Kernel {
 
     /// Takes over a file that the predecessor had open.
     pub(crate) fn restore_file(&self, file: &OpenFile) {
-        self.insert_handle(self.cx.coherence.inodes.acquire(file.ino), file);
+        let inode = self.cx.coherence.inodes.acquire(file.ino);
+        self.insert_handle(inode.clone(), file);
         self.refresher
             .inherited(file.ino, file.handle, file.is_writable);
+        // The predecessor does not say which descriptors it saw closed.
+        self.note_close(&inode);
         self.locks.restore(file);
         if self.cx.session().has_locks(Ino(file.ino)) {
             self.locked_ranges.inherited(file.ino);

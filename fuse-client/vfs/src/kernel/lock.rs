@@ -339,7 +339,7 @@ impl Kernel {
                 && self.locks.were_exclusive(ino);
             if may_weaken {
                 self.flush_for_unlock(&*self.file(handle)?, &lock).await?;
-                self.data.store_closed().await?;
+                self.store_closed(ino).await?;
             }
             match wait {
                 true => {
@@ -440,7 +440,8 @@ impl Kernel {
     /// Before a lock of `ino` ends. A read lock protects no writes, so it waits for no uploads.
     async fn store_closed(&self, ino: u64) -> FsResult<()> {
         if self.locks.were_exclusive(ino) {
-            return self.data.store_closed().await;
+            let mapped = self.flush_closed_mappings(ino).await;
+            return self.data.store_closed().await.and(mapped);
         }
         self.data.lock_ends();
         Ok(())

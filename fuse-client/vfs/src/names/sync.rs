@@ -136,7 +136,7 @@ impl Names {
         let mut closed = self.dirty_files(scope).await?;
         closed.retain(|inode| {
             let state = inode.lock();
-            state.handles == 0 || state.is_held_back()
+            state.handles == 0 || state.is_held_back() || inode.has_closed_mapped_data(&state)
         });
         let synced = self.sync_files(closed).await;
         let lost = self.report_losses(scope, Flag::FsyncParent).await;
@@ -187,7 +187,7 @@ impl Names {
 
     /// Makes files as durable as `fsync` does: with writeback, the local disk is enough.
     #[inline(never)]
-    fn sync_files(&self, mut files: Vec<Arc<Inode>>) -> BoxFuture<'_, FsResult<()>> {
+    pub(crate) fn sync_files(&self, mut files: Vec<Arc<Inode>>) -> BoxFuture<'_, FsResult<()>> {
         Box::pin(async move {
             // Their `close` has reported that there is no space.
             files.retain(|inode| !inode.is_abandoned(&inode.lock()));

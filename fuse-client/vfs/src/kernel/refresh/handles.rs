@@ -126,13 +126,15 @@ impl Refresher {
         }
     }
 
+    /// Whether the kernel can have dirty pages of the file.
+    pub(crate) fn may_be_mapped(&self, ino: u64) -> bool {
+        let view = self.cx.coherence.views.get(ino);
+        view.is_some_and(|it| it.most() > 0 && it.has_writer(Writer::Mappable))
+    }
+
     /// Returns when the mount has everything that programs have written through mappings.
     pub(crate) async fn flush_mappings(self: &Arc<Self>, ino: u64) -> FsResult<()> {
-        let views = &self.cx.coherence.views;
-        if !views
-            .get(ino)
-            .is_some_and(|it| it.most() > 0 && it.has_writer(Writer::Mappable))
-        {
+        if !self.may_be_mapped(ino) {
             return Ok(());
         }
         let _permit = self.permits.acquire().await;
