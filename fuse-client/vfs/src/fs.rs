@@ -41,6 +41,7 @@ use crate::kernel::Kernel;
 use crate::kernel::content::{Allocation, Seek, WriteHow};
 use crate::kernel::file::{OpenHow, Opened};
 use crate::kernel::lock::LockRange;
+use crate::kernel::write_space::Attempt;
 use crate::ledger::{Created, Flag};
 use crate::metrics::Metrics;
 use crate::names::Names;
@@ -339,7 +340,9 @@ impl Fs {
         how: WriteHow,
         data: &[u8],
     ) -> Option<FsResult<u32>> {
-        self.kernel.buffer(file, how, data, false).transpose()
+        self.kernel
+            .buffer(file, how, data, Attempt::Immediate)
+            .transpose()
     }
 
     /// Writes; waits while the buffer is full, as long as anything is stored.

@@ -64,6 +64,8 @@ pub(crate) struct Promise {
     pub(crate) is_closed: bool,
     /// A writer has begun to close the file since the last write. It may ignore the result.
     pub(crate) has_seen_close: bool,
+    /// A write without a reservation holds `changing`, and has the buffer to itself.
+    pub(crate) is_writing_through: bool,
 }
 
 /// What is known of mappings that outlive their descriptors.

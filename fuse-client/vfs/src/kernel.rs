@@ -1,6 +1,7 @@
 //! What the kernel has of the file system: open files with their locks, and paths that it remembers while others change them.
 //!
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
+//! - `write_space`: makes a write fail if it does not fit
 //! - `reopen`: opens by a path that another mount has changed meanwhile
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
 //! - `refresh`: the size, permissions and pages that it has of files; `mappings`: its dirty pages
@@ -18,6 +19,7 @@ mod moves;
 pub(crate) mod refresh;
 mod reopen;
 mod tmpfile;
+pub(crate) mod write_space;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -11,6 +11,7 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 
 use super::Kernel;
+use super::write_space::Attempt;
 use crate::buffer::extents::{Part, Source};
 use crate::cancel;
 use crate::context::Changed;
@@ -87,14 +88,16 @@ const SHARED_MIN: u64 = 64 << 10;
 const ROOM_WAIT: Duration = Duration::from_secs(120);
 
 impl Kernel {
-    /// `None`: the write has to wait. `cleared`: setuid and setgid were seen to.
+    /// `None`: the write has to wait.
     pub(crate) fn buffer(
         &self,
         file: &FileHandle,
         how: WriteHow,
         data: &[u8],
-        cleared: bool,
+        attempt: Attempt,
     ) -> FsResult<Option<u32>> {
+        let (cleared, is_through) = (attempt != Attempt::Immediate, attempt == Attempt::Through);
+        let must_fit = self.must_fit(how, data) && !is_through;
         let (inode, budget) = (&file.inode, &self.cx.coherence.budget);
         let length = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         self.cx.writable()?;
@@ -106,6 +109,9 @@ impl Kernel {
             let mut state = inode.lock();
             if let Some(error) = state.lost().or(file.lost_lock()) {
                 return Err(error);
+            }
+            if inode.promise.lock().is_writing_through && !is_through {
+                return Ok(None);
             }
             // While data can't be stored, more of it would only be lost as well; sync and close try again. Mapped pages are
             // taken while memory lasts: the kernel would not offer them again.
@@ -138,7 +144,7 @@ impl Kernel {
             if !self
                 .data
                 .reservations
-                .admit_write(inode, &state, length.into())
+                .admit_write(inode, &state, length.into(), must_fit)
             {
                 return Ok(None);
             }
@@ -205,11 +211,13 @@ impl Kernel {
             freed.as_mut().enable();
             // An interrupted write must have no effect, because the program may repeat it.
             cancel::check()?;
-            if let Some(written) = self.buffer(file, how, &data, true)? {
+            if let Some(written) = self.buffer(file, how, &data, Attempt::Prepared)? {
                 return Ok(written);
             }
             if budget.has_room(data.len() as u64) {
-                self.data.prepare_write(inode, data.len() as u64).await?;
+                if let Some(written) = self.find_space(file, how, &data).await? {
+                    return Ok(written);
+                }
                 continue;
             }
             budget.press();
@@ -280,7 +288,7 @@ impl Kernel {
     }
 
     /// Whether the file's data was rejected for lack of space, which is reserved for it now.
-    async fn fits_after_all(&self, inode: &Inode) -> bool {
+    pub(super) async fn fits_after_all(&self, inode: &Inode) -> bool {
         let is_refused = inode.lock().is_refused();
         is_refused && self.data.reservations.reserve_rejected(inode).await
     }

@@ -139,7 +139,7 @@ impl Refresher {
         });
     }
 
-    fn is_mounted(&self) -> bool {
+    pub(super) fn is_mounted(&self) -> bool {
         self.probes.mount_point.get().is_some()
     }
 

@@ -721,7 +721,8 @@ impl Data {
             }
         }
         let budget = &self.cx.coherence.budget;
-        if !budget.keeps_too_much(1) {
+        // A write that waits for its commit takes its data back itself.
+        if !budget.keeps_too_much(1) || inode.promise.lock().is_writing_through {
             return;
         }
         // What is staged takes no memory, and a sync may have confirmed it: such files go last, and their records are put aside.

@@ -1,4 +1,5 @@
-//! Reserves space for a file's dirty data before `close` or a staged `fsync` acknowledges it.
+//! Reserves space for data before a mount's `write`, an early `close` or a staged `fsync`
+//! acknowledges it.
 //!
 //! A commit succeeds or fails as a whole. So once a file has a reservation, every further write
 //! needs one too, until the file is clean: otherwise it could get the acknowledged data rejected.
@@ -15,13 +16,15 @@ use meta_client::Session;
 use super::backlog::Backlog;
 use super::inline::InlinePolicy;
 use crate::context::Context;
-use crate::data::Data;
 use crate::errno::FsResult;
 use crate::inode::{Inode, InodeState};
 use crate::outbox::Outbox;
 
 /// Requested beyond the need, to serve the following files. The cluster grants less near a limit.
 const SPARE_BYTES: u64 = 64 << 20;
+
+/// The most that a writer asks for in advance, where the cluster has no spare space to give.
+const ADVANCE_BYTES_MAX: u64 = 4 << 20;
 
 /// Requests for one file, while concurrent writes use up what is granted.
 const ATTEMPTS_MAX: usize = 4;
@@ -68,20 +71,48 @@ impl Reservations {
         (session == self.cx.session.load().id()).then_some(scope)
     }
 
-    /// Accounts for a write of `bytes`. If this returns false, [`Data::prepare_write`] comes first.
-    pub(crate) fn admit_write(&self, inode: &Inode, state: &InodeState, bytes: u64) -> bool {
-        let mut promise = inode.promise.lock();
+    /// Accounts for a write of `bytes`. Returns false if space must be reserved first, which a file
+    /// without a reservation needs only if the write `must_fit`.
+    pub(crate) fn admit_write(
+        &self,
+        inode: &Inode,
+        state: &InodeState,
+        bytes: u64,
+        must_fit: bool,
+    ) -> bool {
+        let (session, mut promise) = (self.cx.session.load().id(), inode.promise.lock());
         if state.pieces.is_empty() {
-            (promise.reservation, promise.is_unacknowledged) = (None, true);
+            let scope = self.cx.space.of(session).scope(inode.ino);
+            let scope = scope.filter(|it| must_fit && !self.misses_limit(*it, state));
+            promise.reservation = scope.map(|scope| (session, scope));
+            promise.is_unacknowledged = true;
             self.cx.space.activity.notify_one();
         }
         (promise.is_closed, promise.has_seen_close) = (false, false);
-        promise.reservation.is_none_or(|(session, scope)| {
-            session == self.cx.session.load().id() && {
-                let mut ledger = self.cx.space.of(session);
-                ledger.scope(inode.ino) == Some(scope) && ledger.take(scope, bytes)
-            }
+        promise.reservation.map_or(!must_fit, |(of, scope)| {
+            let mut ledger = self.cx.space.of(session);
+            of == session && ledger.scope(inode.ino) == Some(scope) && ledger.take(scope, bytes)
         })
+    }
+
+    /// Whether the file has a limit that the ledger does not know: a new one, one of an older
+    /// cluster, or a full metadata disk.
+    fn misses_limit(&self, scope: u64, state: &InodeState) -> bool {
+        scope == SCOPE_UNLIMITED
+            && (state.quota_room != u64::MAX || self.cx.coherence.budget.refused() > 0)
+    }
+
+    /// Whether a write of `bytes` is sure to fit, together with the file's dirty data. The request
+    /// grows with that data, so that small writes near a limit do not cost a commit each.
+    pub(crate) async fn reserve_write(&self, inode: &Inode, bytes: u64) -> bool {
+        let mut wanted = inode.lock().pieces.bytes().min(ADVANCE_BYTES_MAX);
+        while self.try_reserve(inode, wanted.max(bytes)).await != Outcome::Reserved {
+            if wanted <= bytes {
+                return false;
+            }
+            wanted /= 8;
+        }
+        true
     }
 
     /// Whether the file's dirty data is sure to fit.
@@ -168,21 +199,21 @@ impl Reservations {
     /// bytes to ask for.
     fn cover(&self, session: &Session, inode: &Inode, more: u64) -> Result<Outcome, u64> {
         let (session, state) = (session.id(), inode.lock());
-        if state.pieces.is_empty() {
+        let is_clean = state.pieces.is_empty();
+        if is_clean && more == 0 {
             return Ok(Outcome::Reserved);
         }
         let mut promise = inode.promise.lock();
-        let current = promise.reservation.filter(|(of, _)| *of == session);
+        let current = promise
+            .reservation
+            .filter(|(of, _)| *of == session && !is_clean);
         if current.is_some() && more == 0 {
             return Ok(Outcome::Reserved);
         }
         let mut ledger = self.cx.space.of(session);
         let (dirty, scope) = (state.pieces.bytes(), ledger.scope(inode.ino));
-        // Either shows a limit that the ledger does not know: a new one, one of an older cluster,
-        // or a full metadata disk.
-        let is_limited = state.quota_room != u64::MAX || self.cx.coherence.budget.refused() > 0;
         if ledger.limits == Some(SpaceLimits::Unspecified)
-            || scope == Some(SCOPE_UNLIMITED) && is_limited
+            || scope.is_some_and(|it| self.misses_limit(it, &state))
             || dirty + more > state.quota_room
             // A commit that is under way may name the former scope.
             || current.zip(scope).is_some_and(|((_, former), scope)| former != scope)
@@ -276,22 +307,6 @@ impl Reservations {
             if volume.capacity_bytes_max == 0 {
                 ledger.limits = Some(SpaceLimits::Unlimited);
             }
-        }
-        Ok(())
-    }
-}
-
-impl Data {
-    /// Reserves space for a write to a file with a reservation, or else commits the earlier data.
-    pub(crate) async fn prepare_write(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        bytes: u64,
-    ) -> FsResult<()> {
-        let has_reservation = inode.promise.lock().reservation.is_some();
-        if has_reservation && self.reservations.try_reserve(inode, bytes).await != Outcome::Reserved
-        {
-            self.flush(inode).await?;
         }
         Ok(())
     }
