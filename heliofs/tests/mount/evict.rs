@@ -70,7 +70,8 @@ fn a_running_mount_loses_its_locks_and_continues_with_a_new_session() {
     let [before, spared_before] = [&mount, &spared].map(|it| client(&cluster, it));
     let [mut locked, mut plain] =
         ["locked", "plain"].map(|it| File::create(mount.join(it)).unwrap());
-    locked.lock().unwrap();
+    // A write lock would stop the other file too, as in `fencing`.
+    locked.lock_shared().unwrap();
     locked.write_all(b"synced").unwrap();
     locked.sync_all().unwrap();
     plain.write_all(b"before, ").unwrap();

@@ -52,18 +52,13 @@ fn committed_bytes(cluster: &Cluster) -> usize {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn close_fails_when_another_host_has_filled_the_volume() {
+fn a_write_fails_when_another_host_has_filled_the_volume() {
     let cluster = volume(&["--capacity", "1M"]);
     let (plain, other) = (cluster.mount_deferred("vol"), cluster.mount_deferred("vol"));
     let writeback = Mount::of(&cluster, "vol", &["--writeback"]);
     append(&other.join("large"), 900 * KIB).unwrap();
     assert_eq!(append(&plain.join("a"), 200 * KIB), Err(Errno::ENOSPC));
-    let mut staged = File::create(writeback.join("b")).unwrap();
-    staged.write_all(&noise(200 * KIB, 1)).unwrap();
-    assert_eq!(
-        staged.sync_all().unwrap_err().raw_os_error(),
-        Some(libc::ENOSPC)
-    );
+    assert_eq!(append(&writeback.join("b"), 200 * KIB), Err(Errno::ENOSPC));
     assert_whole(&plain.join("large"), 900 * KIB);
 }
 

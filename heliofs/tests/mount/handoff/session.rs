@@ -169,6 +169,8 @@ fn locked_files_fail_if_the_session_expires_before_the_recovery() {
     let (mount, other) = (cluster.mount(VOLUME), cluster.mount(VOLUME));
     let [mut locked, mut unlocked] = ["locked", "unlocked"].map(|name| locked_file(&mount, name));
     unlocked.unlock().unwrap();
+    // A write lock would stop the other file too, as in `fencing`.
+    locked.lock_shared().unwrap();
     mount.process.freeze();
     kill(mount.worker(), Signal::SIGKILL).unwrap();
     wait_for_unlock(&other.join("locked"));

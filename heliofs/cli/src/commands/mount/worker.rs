@@ -447,7 +447,7 @@ impl Starting {
             }
         }
         tracing::error!(
-            "the session ended before the mount had recovered; files that were locked fail until they are closed"
+            "the session ended before the mount had recovered; files that its locks may have protected fail until they are closed"
         );
         snapshot
             .lose_locks(&journal)

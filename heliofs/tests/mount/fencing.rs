@@ -1,0 +1,132 @@
+//! What a mount may still write after it has lost its session and its locks.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+
+use nix::sys::signal::{Signal, kill};
+
+use super::vanishing::{PATIENCE, without_expiry};
+use crate::support::{Cluster, Mount, noise, wait_for};
+
+const LAZY: &[&str] = &["--flush-age", "60s"];
+
+fn session_of(cluster: &Cluster, mount: &Mount) -> String {
+    wait_for("the mount's session", PATIENCE, || {
+        let status = cluster.status();
+        let mut all = status["mounts"].as_array()?.iter();
+        let found = all.find(|it| it["mount_point"].as_str() == mount.path.to_str())?;
+        Some(found["session"].as_str()?.to_owned())
+    })
+}
+
+fn evict(cluster: &Cluster, session: &str) {
+    cluster
+        .run(&["evict", &cluster.volume_url("vol"), session, "-y"])
+        .success();
+}
+
+fn lose_session(cluster: &Cluster, mount: &Mount) {
+    evict(cluster, &session_of(cluster, mount));
+    mount.process.wait_for_line("resumed with a new session");
+}
+
+fn append(mount: &Mount, name: &str, bytes: &[u8]) -> File {
+    let mut file = File::options()
+        .create(true)
+        .append(true)
+        .open(mount.join(name))
+        .unwrap();
+    file.write_all(bytes).unwrap();
+    file
+}
+
+#[track_caller]
+fn assert_fails(result: io::Result<()>) {
+    assert_eq!(result.unwrap_err().raw_os_error(), Some(libc::EIO));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_lost_write_lock_stops_every_writer_and_later_opens_continue() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", LAZY);
+    let [lock, mut clean] = ["lock", "clean"].map(|it| append(&mount, it, b""));
+    lock.lock().unwrap();
+    drop(append(&mount, "log", b"committed "));
+    let reader = File::open(mount.join("log")).unwrap();
+    let dirty = append(&mount, "log", b"late ");
+    lose_session(&cluster, &mount);
+
+    assert_fails(clean.write_all(b"late"));
+    assert_fails(clean.set_len(1));
+    assert_fails(dirty.sync_all());
+    assert_eq!(fs::read(mount.join("log")).unwrap(), b"committed ");
+    assert_eq!(io::read_to_string(reader).unwrap(), "committed ");
+    assert_fails(fs::rename(mount.join("log"), mount.join("log.1")));
+
+    append(&mount, "log", b"again").sync_all().unwrap();
+    assert_fails(dirty.sync_all());
+    fs::rename(mount.join("log"), mount.join("log.1")).unwrap();
+    let found = fs::read(cluster.mount("vol").join("log.1")).unwrap();
+    assert_eq!(found, b"committed again");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_lost_read_lock_spares_the_writers_of_other_files() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", LAZY);
+    let lock = append(&mount, "lock", b"");
+    lock.lock_shared().unwrap();
+    let mut log = append(&mount, "log", b"before ");
+    lose_session(&cluster, &mount);
+    log.write_all(b"after").unwrap();
+    log.sync_all().unwrap();
+    assert_eq!(
+        fs::read(cluster.mount("vol").join("log")).unwrap(),
+        b"before after"
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_shared_log_needs_no_operator_after_a_lost_session() {
+    let cluster = without_expiry(1);
+    let (mount, other) = (Mount::of(&cluster, "vol", LAZY), cluster.mount("vol"));
+    let log = append(&mount, "log", b"lost ");
+    drop(append(&other, "log", b"theirs "));
+    lose_session(&cluster, &mount);
+    assert_fails(log.sync_all());
+    append(&mount, "log", b"ours").sync_all().unwrap();
+    fs::rename(mount.join("log"), mount.join("log.1")).unwrap();
+    assert_eq!(fs::read(other.join("log.1")).unwrap(), b"theirs ours");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn synced_staged_data_outlives_the_lock_of_its_file() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", &["--writeback", "--upload-delay", "10m"]);
+    let mut file = append(&mount, "db", &noise(300_000, 1));
+    file.lock().unwrap();
+    file.sync_all().unwrap();
+    assert_eq!(cluster.volume("vol")["used_bytes"], 0);
+    lose_session(&cluster, &mount);
+    assert_fails(file.write_all(b"late"));
+    assert!(fs::read(cluster.mount("vol").join("db")).unwrap() == noise(300_000, 1));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_write_lock_that_is_lost_during_a_crash_stops_every_writer() {
+    let cluster = without_expiry(1);
+    let mount = cluster.mount("vol");
+    let [lock, mut log] = ["lock", "log"].map(|it| append(&mount, it, b""));
+    lock.lock().unwrap();
+    let session = session_of(&cluster, &mount);
+    kill(mount.worker(), Signal::SIGSTOP).unwrap();
+    evict(&cluster, &session);
+    mount.crash_worker();
+    assert_fails(log.write_all(b"late"));
+    append(&mount, "log", b"again").sync_all().unwrap();
+}

@@ -1,0 +1,90 @@
+//! Data that is written through a mapping counts after the `close` of its descriptor, too.
+
+use std::process::Command;
+
+use super::vanishing::without_expiry;
+use crate::support::{Mount, cluster::run};
+
+/// Python's `mmap` would keep a descriptor of its own. The upload limit makes a flush that nobody
+/// waits for come too late.
+const PRELUDE: &str = "
+import ctypes, fcntl, os, sys
+here, there = sys.argv[1:]
+os.chdir(here)
+libc, SIZE = ctypes.CDLL(None), 256 << 10
+libc.mmap.restype = ctypes.POINTER(ctypes.c_char)
+def write_mapped(name):
+    fd = os.open(name, os.O_RDWR | os.O_CREAT)
+    os.ftruncate(fd, SIZE)
+    pages = libc.mmap(None, ctypes.c_size_t(SIZE), 3, 1, fd, ctypes.c_long(0))
+    os.close(fd)
+    ctypes.memset(pages, ord('x'), SIZE)
+    return pages
+def unmap(pages):
+    assert libc.munmap(pages, ctypes.c_size_t(SIZE)) == 0
+def check(name):
+    assert open(f'{there}/{name}', 'rb').read() == b'x' * SIZE, name
+";
+
+fn on_two_hosts(script: &str) {
+    let cluster = without_expiry(1);
+    let here = Mount::of(&cluster, "vol", &["-o", "flush-age=60s,upload-limit=1M"]);
+    let there = cluster.mount("vol");
+    let mut python = Command::new("python3");
+    python.args(["-c", &format!("{PRELUDE}{script}")]);
+    run(python.arg(&here.path).arg(&there.path)).success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_next_holder_of_a_lock_file_sees_mapped_data() {
+    on_two_hosts(
+        "
+lock = open('lock', 'w')
+fcntl.flock(lock, fcntl.LOCK_EX)
+unmap(write_mapped('unmapped'))
+fcntl.flock(lock, fcntl.LOCK_UN)
+check('unmapped')
+fcntl.lockf(lock, fcntl.LOCK_EX)
+write_mapped('downgraded')
+fcntl.lockf(lock, fcntl.LOCK_SH)
+check('downgraded')
+fcntl.lockf(lock, fcntl.LOCK_EX)
+write_mapped('closed')
+lock.close()
+check('closed')
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn renames_and_links_publish_mapped_data() {
+    on_two_hosts(
+        "
+write_mapped('a')
+os.rename('a', 'renamed')
+check('renamed')
+write_mapped('b')
+os.link('b', 'linked')
+check('linked')
+os.makedirs('tree/deep')
+write_mapped('tree/deep/c')
+os.rename('tree', 'moved')
+check('moved/deep/c')
+",
+    );
+}
+
+/// On earlier kernels, `munmap` does not wait until the mount has the pages.
+#[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
+fn a_directory_sync_covers_unmapped_data() {
+    on_two_hosts(
+        "
+unmap(write_mapped('unmapped'))
+os.fsync(os.open('.', os.O_RDONLY))
+check('unmapped')
+",
+    );
+}
