@@ -68,8 +68,8 @@ wheel: ## Build the Python package in dist/
 test-python: ## Install the Python package into an empty environment and test it; WHEEL=FILE: one that is built
 	@scripts/test-python
 
-suites: ## pjdfstest, fsx, stress-ng and dbench on a real mount; REDUCED=1: in three minutes; WRITEBACK=1, ENCODED=1, DIR_SYNC=1: with --writeback, with codecs, with --dir-sync
-	@scripts/suites $(if $(REDUCED),--reduced) $(if $(WRITEBACK),--writeback) $(if $(ENCODED),--encoded) $(if $(DIR_SYNC),--dir-sync) $(SUITES)
+suites: ## pjdfstest, fsx, stress-ng and dbench on a real mount; REDUCED=1: in three minutes; WRITEBACK=1, ENCODED=1, DEFERRED=1: with --writeback, with codecs, with --deferred
+	@scripts/suites $(if $(REDUCED),--reduced) $(if $(WRITEBACK),--writeback) $(if $(ENCODED),--encoded) $(if $(DEFERRED),--deferred) $(if $(DIR_SYNC),--dir-sync) $(SUITES)
 
 suites-objects: ## Suites and clients of S3 and Swift against a gateway, over TLS; SUITES=clients: only one
 	@scripts/suites-objects $(SUITES)
@@ -86,6 +86,7 @@ chaos: ## Run every fault with three seeds, then faults on a mirror; resumable; 
 	$(CARGO_TARGET_DIR)/release/jepsen matrix --time 60 --seeds 3 --pause 100 --jobs $(or $(JOBS),1)
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/five matrix --time 60 --nodes 5 --pause 100 --jobs $(or $(JOBS),1) \
 		--nemesis cut-leader,cut-followers,cut-link,power,members,combined
+	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/deferred matrix --deferred --time 60 --pause 100 --jobs $(or $(JOBS),1)
 	HELIOFS_CHAOS_SECONDS=600 HELIOFS_CHAOS_HISTORY=$(CURDIR)/chaos-runs/mirror.jsonl \
 		scripts/test --one mirror::chaos::
 
@@ -142,7 +143,7 @@ bench: ## Compare performance with JuiceFS as root (ONLY="large tree" selects gr
 	@scripts/setup bench
 	@benches/compare $(ONLY)
 
-bench-quick: ## heliofs beside JuiceFS, minutes; DIR_SYNC=1: with --dir-sync; OTHER=PROGRAM: beside another build
+bench-quick: ## heliofs beside JuiceFS, minutes; DEFERRED=1: with --deferred; OTHER=PROGRAM: beside another build
 	@benches/quick
 
 bench-alone: ## Making, appending to and removing 10,000 files where another mount has looked before; OTHER=PROGRAM: beside another build

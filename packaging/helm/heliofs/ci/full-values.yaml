@@ -17,7 +17,7 @@ csi:
     watchClaims: false
     sidecars: [{name: provisioner, image: provisioner}]
     secretNamespaces: [team]
-storageClass: {default: true, mountOptions: [close-sync]}
+storageClass: {default: true, mountOptions: [deferred]}
 proxy: {replicas: 2}
 gateway: {replicas: 2}
 ipv6: true
