@@ -611,6 +611,9 @@ impl Filesystem for Adapter {
         let file = match file {
             Ok(file) => file,
             Err(error) => {
+                if is_mapped {
+                    self.fs.losses().page_rejected(ino.0);
+                }
                 self.answered(asked, &Err::<(), _>(error));
                 return reply.error(reply::errno(error));
             }

@@ -7,8 +7,8 @@ use crate::errno::Errno;
 pub(crate) enum Overtaken {
     /// Another mount has changed the file since its [`Base`].
     Changed,
-    /// The same, and the descriptors that wrote the data now fail.
-    ChangedWhileOpen,
+    /// The same, but no `close` or `fsync` had succeeded, and the file's writers now fail.
+    ChangedBeforeSync,
     /// The volume went on without what it was written over, or may have: it was promoted by force in another region.
     Superseded,
     /// The volume, or a quota, has no room for it, and what is kept until there is has grown too large.

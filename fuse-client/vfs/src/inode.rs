@@ -62,7 +62,8 @@ pub(crate) struct Promise {
     pub(crate) is_unacknowledged: bool,
     /// Nothing has been written since a `close` returned early.
     pub(crate) is_closed: bool,
-    /// A writer has begun to close the file since the last write. It may ignore the result.
+    /// A writer has begun to close the file since the last write, while the session surely had its
+    /// locks. It may ignore the result.
     pub(crate) has_seen_close: bool,
     /// A write without a reservation holds `changing`, and has the buffer to itself.
     pub(crate) is_writing_through: bool,

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::Ino;
 
+use crate::cause::Cause;
 use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
-use crate::ledger::{Flag, Ledger};
+use crate::ledger::{Flag, Ledger, Loss};
 use crate::names::sync::Scope;
 
 /// A file or directory that has lost acknowledged changes.
@@ -65,6 +66,15 @@ impl<'a> Losses<'a> {
                 self.report_to_reader(&*self.fs.file(handle)?)
             }
             _ => Ok(()),
+        }
+    }
+
+    /// The kernel has written a mapped page through a failed handle, and will not offer it again.
+    pub fn page_rejected(self, ino: u64) {
+        if self.ledger.get(ino).is_none() {
+            let flags = [Flag::Publish, Flag::List];
+            self.ledger
+                .record(ino, Loss::new(Cause::LockLost, Errno::STALE, &flags));
         }
     }
 

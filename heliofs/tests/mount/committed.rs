@@ -75,3 +75,36 @@ fn only_an_option_changes_the_mode_of_a_running_mount() {
         );
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_retry_does_not_overwrite_what_another_host_has_closed_since() {
+    let cluster = without_expiry(1);
+    let (mount, other) = (
+        Mount::of(&cluster, "vol", &["--io-timeout", "1s"]),
+        cluster.mount("vol"),
+    );
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    fs::write(mount.join("out"), noise(300_000, 1)).unwrap();
+    mount
+        .process
+        .wait_for_line("a closed file is not stored yet");
+    fs::write(other.join("out"), "second run").unwrap();
+    outage.end();
+    mount
+        .process
+        .wait_for_line("uncommitted data is not stored");
+    assert_eq!(fs::read(other.join("out")).unwrap(), b"second run");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_reader_does_not_wait_for_the_data_of_a_writer() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", &["-o", "io-timeout=1s,flush-age=60s"]);
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let mut file = File::create(mount.join("log")).unwrap();
+    file.write_all(&noise(300_000, 1)).unwrap();
+    nix::unistd::close(File::open(mount.join("log")).unwrap()).unwrap();
+    outage.end();
+}

@@ -111,9 +111,8 @@ fn a_full_volume_says_so_and_takes_data_again_after_a_removal() {
     let mount = cluster.mount("full");
     fs::write(mount.join("first"), vec![1u8; 12 << 20]).unwrap();
     let mut second = File::create_new(mount.join("second")).unwrap();
-    let refused = second
-        .write_all(&vec![2u8; 8 << 20])
-        .and_then(|()| second.sync_all());
+    let content = vec![2u8; 8 << 20];
+    let refused = second.write_all(&content);
     assert_eq!(
         refused
             .expect_err("more than the volume holds")
@@ -122,14 +121,15 @@ fn a_full_volume_says_so_and_takes_data_again_after_a_removal() {
     );
     fs::remove_file(mount.join("first")).unwrap();
     wait_for("free space", Duration::from_secs(30), || {
-        let synced = second.sync_all();
-        synced
+        let written = second.metadata().unwrap().len() as usize;
+        second
+            .write_all(&content[written..])
             .inspect_err(|error| assert_eq!(error.raw_os_error(), Some(28)))
             .ok()
     });
     drop(second);
     let found = fs::read(mount.join("second")).unwrap();
-    assert!(support::data::is_filled(&found, 2));
+    assert!(found == content);
 }
 
 #[test]

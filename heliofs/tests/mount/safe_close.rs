@@ -139,11 +139,22 @@ fn rejected_files_block_neither_other_hosts_nor_snapshots_nor_unmounting() {
     let (writer, other) = (cluster.mount_deferred("vol"), cluster.mount("vol"));
     let team = writer.join("team");
     set_quota(&cluster, &team, &["--capacity", "10K"]);
-    for name in ["removed", "kept", "read"] {
-        assert_eq!(append(&team.join(name), 50 * KIB), Err(Errno::EDQUOT));
-    }
+    // Only a mapping can write data that does not fit.
+    let script = "
+import errno, mmap, os, sys
+for name in 'removed', 'kept', 'read':
+    fd = os.open(f'{sys.argv[1]}/{name}', os.O_RDWR | os.O_CREAT)
+    os.ftruncate(fd, 50_000)
+    pages = mmap.mmap(fd, 0)
+    pages[:] = b'x' * 50_000
+    try: pages.flush()
+    except OSError as error: assert error.errno == errno.EDQUOT, error
+    else: sys.exit('the data fits')
+";
+    let mut python = std::process::Command::new("python3");
+    support::cluster::run(python.args(["-c", script]).arg(&team)).success();
     fs::remove_file(team.join("removed")).unwrap();
-    assert_whole(&other.join("team/read"), 0);
+    assert!(fs::read(other.join("team/read")).unwrap() == [0; 50_000]);
     cluster
         .run(&[
             "snapshot",

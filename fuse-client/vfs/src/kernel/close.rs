@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
 use super::Kernel;
@@ -14,15 +15,25 @@ impl Kernel {
         if file.is_writable {
             self.note_close(&file.inode);
         }
+        let flushes = self.close_flushes(file);
         let is_stored = {
             let state = file.inode.lock();
-            file.inode.promise.lock().has_seen_close |= file.is_writable;
+            file.inode.promise.lock().has_seen_close |=
+                file.is_writable && self.cx.session.load().lease_valid();
+            if !flushes && state.lost().is_none() {
+                return Ok(());
+            }
             state.pieces.is_empty() && state.lost().is_none()
         };
         if is_stored && self.cx.options.defer_close || self.close_early(file).await {
             return Ok(());
         }
         self.sync(file).await
+    }
+
+    /// A reader does not wait for another program's data, unless its close can end a lock.
+    pub(super) fn close_flushes(&self, file: &FileHandle) -> bool {
+        file.is_writable || self.cx.session.load().has_locks(Ino(file.inode.ino))
     }
 
     async fn close_early(&self, file: &FileHandle) -> bool {

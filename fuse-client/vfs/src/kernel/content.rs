@@ -145,6 +145,7 @@ impl Kernel {
                 .data
                 .reservations
                 .admit_write(inode, &state, length.into(), must_fit)
+                && attempt != Attempt::Unreserved
             {
                 return Ok(None);
             }

@@ -431,12 +431,16 @@ impl Kernel {
         }
         // A close has just reported rejected data, and the flusher tries again.
         let unsafe_data = {
-            let state = inode.lock();
-            // The library releases without a close, and a mapping is written after its close.
-            inode.promise.lock().has_seen_close |= file.is_writable && file.lost_lock().is_none();
+            let mut state = inode.lock();
+            // Its writer has given up, so another host may repeat the job. A retry must not
+            // overwrite that result. Appends move to the end instead.
+            if file.is_writable && state.failure().is_some() && !state.pieces.tail.is_floating() {
+                state.let_others_in();
+            }
             !state.pieces.is_empty() && !inode.is_rejected(&state)
         };
         if unsafe_data
+            && self.close_flushes(&file)
             && !self.data.may_defer(inode)
             && let Err(error) = self.sync(&file).await
         {

@@ -19,7 +19,8 @@ pub(super) struct LockedRanges {
 struct Locked {
     ranges: Vec<LockRange>,
     /// An earlier worker has granted locks, whose ranges are unknown.
-    is_inherited: bool,
+    /// They count as write locks since this time.
+    inherited: Option<Instant>,
     /// Since when there has been a write lock without a break.
     written_since: Option<Instant>,
 }
@@ -66,16 +67,22 @@ impl LockedRanges {
 
     /// An earlier worker has granted locks.
     pub(super) fn inherited(&self, ino: u64) {
-        self.files.lock().entry(ino).or_default().is_inherited = true;
+        self.files.lock().entry(ino).or_default().inherited = Some(self.started);
     }
 
     /// Since when the file may have had a write lock, if it may have one now.
     pub(super) fn write_locked_since(&self, ino: u64) -> Option<Instant> {
         let files = self.files.lock();
         let file = files.get(&ino)?;
-        file.is_inherited
-            .then_some(self.started)
-            .or(file.written_since)
+        file.inherited.into_iter().chain(file.written_since).min()
+    }
+
+    /// What was closed before `until` is flushed. An inherited lock may be a lasting read lock, for
+    /// which every later unlock would repeat that.
+    pub(super) fn flushed(&self, ino: u64, until: Instant) {
+        if let Some(file) = self.files.lock().get_mut(&ino) {
+            file.inherited = file.inherited.and(Some(until));
+        }
     }
 
     /// The strongest lock that the owner of `lock` may have on a part of its range.
@@ -85,7 +92,7 @@ impl LockedRanges {
         };
         match self.files.lock().get(&ino) {
             None => LockKind::Unlock,
-            Some(file) if file.is_inherited => LockKind::Write,
+            Some(file) if file.inherited.is_some() => LockKind::Write,
             Some(file) => {
                 let kinds = file.ranges.iter().filter(overlaps).map(|it| it.kind);
                 kinds

@@ -24,6 +24,7 @@ impl Kernel {
             let Some(since) = self.locked_ranges.write_locked_since(locked) else {
                 return Ok(());
             };
+            let began = Instant::now();
             let mut closed = self.cx.coherence.inodes.all();
             closed.retain(|it| it.ino != locked && it.mapping.lock().closed_at >= Some(since));
             closed.retain(|it| !it.lock().unlinked);
@@ -35,10 +36,11 @@ impl Kernel {
                 }
             }
             closed.retain(|it| it.has_closed_mapped_data(&it.lock()));
-            if closed.is_empty() {
-                return Ok(());
+            if !closed.is_empty() {
+                self.names.sync_files(closed).await?;
             }
-            self.names.sync_files(closed).await
+            self.locked_ranges.flushed(locked, began);
+            Ok(())
         })
     }
 

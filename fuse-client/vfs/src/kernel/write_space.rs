@@ -9,7 +9,7 @@ use super::Kernel;
 use super::content::WriteHow;
 use crate::cancel;
 use crate::data::handle::FileHandle;
-use crate::errno::{Errno, FsResult};
+use crate::errno::FsResult;
 
 /// What precedes an attempt to buffer a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,9 @@ pub(crate) enum Attempt {
     Immediate,
     /// The setuid and setgid bits have been dealt with.
     Prepared,
-    /// The buffer has also been emptied, and the caller commits this write at once.
+    /// It needs no reservation, and the reserved data before it cannot be flushed first.
+    Unreserved,
+    /// The buffer has been emptied, and the caller commits this write at once.
     Through,
 }
 
@@ -44,22 +46,30 @@ impl Kernel {
                 return Ok(None);
             }
             let (session, reservations) = (self.cx.session(), &self.data.reservations);
-            if !must_fit && promise.reservation.is_none()
-                || reservations
-                    .reserve_write(inode, data.len().max(1) as u64)
-                    .await
-                || self.cx.renewed(&session).await
-            {
+            let reserve = || reservations.reserve_write(inode, data.len().max(1) as u64);
+            if !must_fit && promise.reservation.is_none() || reserve().await {
                 return Ok(None);
             }
+            if !must_fit {
+                // This write should not get the earlier ones rejected. The next sync reports a
+                // failure, and the kernel would not offer a mapped page again.
+                return match self.data.flush(inode).await {
+                    Ok(()) => Ok(None),
+                    Err(_) => self.buffer(file, how, data, Attempt::Unreserved),
+                };
+            }
             let mut written = None;
-            let flushed = if must_fit {
+            let flushed = async {
+                if !session.lease_valid() {
+                    // During an outage, the write fails here without any effect.
+                    cancel::point(reservations.refresh_limits(&session)).await??;
+                    if reserve().await {
+                        return Ok(());
+                    }
+                }
                 self.write_through(file, how, data, &mut written).await
-            } else {
-                // This write must not get the earlier ones rejected.
-                self.data.flush(inode).await
             };
-            match flushed {
+            match flushed.await {
                 Err(_) if self.cx.renewed(&session).await => self.sync(file).await?,
                 flushed => flushed?,
             }
@@ -95,8 +105,9 @@ impl Kernel {
         if flushed.is_err() && self.fits_after_all(inode).await {
             flushed = self.data.flush_locked(inode).await;
         }
-        if let Err(Errno::NOSPC | Errno::DQUOT) = flushed {
-            let mut state = inode.lock();
+        let mut state = inode.lock();
+        // A commit without a response may still take effect, so its data stays.
+        if flushed.is_err() && !state.pieces.tail.is_unanswered() {
             state.pieces.clear();
             state.batches.clear();
             (state.mtime, state.retry, *written) = (None, None, None);

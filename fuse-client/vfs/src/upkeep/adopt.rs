@@ -84,12 +84,13 @@ impl Upkeep {
                 Err(why) if found.is_some() => Err(why),
                 _ => self.data.take_up(&inode, epoch, &found),
             };
-            if taken == Err(Overtaken::Changed) && progress == Progress::Written {
+            let is_acknowledged = progress == Progress::Staged || inode.lock().is_held_back();
+            if taken == Err(Overtaken::Changed) && !is_acknowledged {
                 let writers = files
                     .iter()
                     .filter(|it| it.is_writable && inode.is(&it.inode));
                 writers.for_each(|file| file.lose_lock());
-                taken = Err(Overtaken::ChangedWhileOpen);
+                taken = Err(Overtaken::ChangedBeforeSync);
             }
             lost.extend(taken.err().map(|why| (inode.clone(), why)));
         }
@@ -147,7 +148,7 @@ fn progress_of(inode: &Inode) -> Progress {
     let state = inode.lock();
     if !state.records.is_empty() {
         Progress::Staged
-    } else if state.handles == 0 || state.is_held_back() || inode.promise.lock().has_seen_close {
+    } else if state.is_held_back() || inode.promise.lock().has_seen_close {
         Progress::Closed
     } else {
         Progress::Written

@@ -7,9 +7,9 @@ use crate::cause::Overtaken;
 /// How far a program has got with a file's uncommitted data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Progress {
-    /// Its writer still has the file open, and can be told of a loss.
+    /// Its writer may still have had the file open when the session ended.
     Written,
-    /// A `close` has covered it, whatever that call returned.
+    /// Its `close` began before that, whatever the call returned.
     Closed,
     /// Some of it is in the staging directory, so an `fsync` may have acknowledged it.
     Staged,

@@ -67,7 +67,7 @@ impl Data {
     pub(crate) fn give_over(&self, inode: &Inode, why: Overtaken) {
         let mut state = inode.lock();
         let cause = match why {
-            Overtaken::Changed | Overtaken::ChangedWhileOpen => Some(Cause::Conflict),
+            Overtaken::Changed | Overtaken::ChangedBeforeSync => Some(Cause::Conflict),
             Overtaken::Superseded => Some(Cause::ForcedPromotion),
             Overtaken::Refused(_) => Some(Cause::NoSpace),
             Overtaken::Unlocked => Some(Cause::LockLost),
@@ -142,7 +142,7 @@ fn loss_of(state: &InodeState, why: Overtaken, cause: Option<Cause>) -> Loss {
         return Loss::new(Cause::Removed, errno, &[Flag::Use]);
     };
     let mut loss = Loss::new(cause, errno, &[Flag::List]);
-    if matches!(why, Overtaken::Unlocked | Overtaken::ChangedWhileOpen) && !state.is_held_back() {
+    if matches!(why, Overtaken::Unlocked | Overtaken::ChangedBeforeSync) && !state.is_held_back() {
         // The writer learns of it from every call, but it may have only an unchecked `close` left.
         return loss.with(&[Flag::Publish]);
     }
