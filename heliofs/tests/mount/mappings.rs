@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::vanishing::without_expiry;
-use crate::support::{Mount, cluster::run};
+use crate::support::Mount;
 
 /// Python's `mmap` would keep a descriptor of its own. The upload limit makes a flush that nobody
 /// waits for come too late.
@@ -32,7 +32,8 @@ fn on_two_hosts(script: &str) {
     let there = cluster.mount("vol");
     let mut python = Command::new("python3");
     python.args(["-c", &format!("{PRELUDE}{script}")]);
-    run(python.arg(&here.path).arg(&there.path)).success();
+    python.arg(&here.path).arg(&there.path);
+    assert!(python.status().unwrap().success());
 }
 
 #[test]

@@ -152,7 +152,8 @@ for name in 'removed', 'kept', 'read':
     else: sys.exit('the data fits')
 ";
     let mut python = std::process::Command::new("python3");
-    support::cluster::run(python.args(["-c", script]).arg(&team)).success();
+    python.args(["-c", script]).arg(&team);
+    assert!(python.status().unwrap().success());
     fs::remove_file(team.join("removed")).unwrap();
     assert!(fs::read(other.join("team/read")).unwrap() == [0; 50_000]);
     cluster
