@@ -10,7 +10,7 @@ COMMON := demo build install package test test-all test-chaos lint docs semver m
 FORMAT_HELP := sed -E 's/^([a-z-]+):.*\#\# (.*)/  make \1\t\2/' | expand -t 24
 
 .DEFAULT_GOAL := help
-.PHONY: bench-fleet wheel test-python bench-python help help-all build demo demo-edge test test-all test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: bench-fleet wheel test-python bench-python help help-all build demo demo-edge test test-all test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential databases test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## List the common targets
 	@for target in $(COMMON); do grep -h "^$$target:.*## " $(MAKEFILE_LIST); done | $(FORMAT_HELP)
@@ -109,6 +109,13 @@ differential: ## Random system calls on three mounts under faults, compared with
 	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
 	@python3 -m unittest discover --quiet -s jepsen/differential -t jepsen
 	@PYTHONPATH=jepsen python3 -m differential $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs) \
+		$(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(FLAGS)
+
+databases: ## PostgreSQL and SQLite on mounts under faults, with every acknowledged row checked, as root; TIME=300 seconds, SEED=N, HELIOFS=PROGRAM
+	@scripts/setup databases
+	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
+	@python3 -m unittest discover --quiet -s jepsen/databases -t jepsen
+	@PYTHONPATH=jepsen python3 -m databases $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs) \
 		$(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(FLAGS)
 
 kills: ## Kill a thousand leaders under load, and report the latency of reads and writes

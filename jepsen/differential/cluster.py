@@ -8,7 +8,8 @@ import json
 import os
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
@@ -39,9 +40,14 @@ def run(*command: str) -> str:
     return done.stdout
 
 
-def wait_for(what: str, attempt: Callable[[], T | None], despite: Sequence[str] = ("",)) -> T:
+def wait_for(
+    what: str,
+    attempt: Callable[[], T | None],
+    despite: Sequence[str] = ("",),
+    patience: int = PATIENCE,
+) -> T:
     """Repeats `attempt` while it returns nothing, or fails with one of the texts in `despite`."""
-    deadline, reason = time.monotonic() + PATIENCE, ""
+    deadline, reason = time.monotonic() + patience, ""
     while time.monotonic() < deadline:
         try:
             if result := attempt():
@@ -51,7 +57,7 @@ def wait_for(what: str, attempt: Callable[[], T | None], despite: Sequence[str] 
                 raise
             reason = f": {error}"
         time.sleep(0.2)
-    raise ClusterError(f"waited {PATIENCE} s for {what}{reason}")
+    raise ClusterError(f"waited {patience} s for {what}{reason}")
 
 
 def start(name: str, *command: str) -> "subprocess.Popen[bytes]":
@@ -114,6 +120,9 @@ class Mount:
         wait_for("an upgrade", lambda: self._beside(*command), despite=BUSY)
         self.worker(other_than=before)
 
+    def losses(self) -> str:
+        return self._beside(self._program, "losses", self._point)
+
     def clear_losses(self, directory: str) -> None:
         command = (self._program, "losses", f"{self._point}/{directory}", "--clear", "--json")
         wait_for("the losses to be cleared", lambda: self._beside(*command))
@@ -123,9 +132,19 @@ class Mount:
         self._beside("sh", "-c", f"kill -KILL {before}")
         self.worker(other_than=before)
 
-    def freeze(self) -> None:
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """The caller must have no file open on the mount, because a fork would wait for it."""
         worker = self.worker()
-        self._beside("sh", "-c", f"kill -STOP {worker} && sleep {SILENCE} && kill -CONT {worker}")
+        self._beside("sh", "-c", f"kill -STOP {worker}")
+        try:
+            yield
+        finally:
+            self._beside("sh", "-c", f"kill -CONT {worker}")
+
+    def freeze(self) -> None:
+        with self.frozen():
+            time.sleep(SILENCE)
 
     def partition(self) -> None:
         """Drops every packet that the mount sends. It must have its own group."""
@@ -173,10 +192,11 @@ class Cluster:
         mount_flags: Sequence[str],
         encrypt: bool,
         attach: Attach,
+        node_flags: Sequence[str] = (),
     ) -> None:
-        self._program = program
+        self._program, self._node_flags = program, node_flags
         self._nodes = {node: self._start(node) for node in range(1, nodes + 1)}
-        self._url = f"helio://{','.join(NODES[it] for it in self._nodes)}"
+        self.url = f"helio://{','.join(NODES[it] for it in self._nodes)}"
         self._leader()
         for node in range(2, nodes + 1):
             self._insist("raft", "add", f"helio://{NODES[1]}", str(node), NODES[node])
@@ -184,19 +204,25 @@ class Cluster:
         if encrypt:
             os.environ["HELIOFS_PASSPHRASE"] = "a passphrase for tests"
             flags.append("--encrypt")
-        run(program, "format", self._url, "vol", *flags)
+        run(program, "format", self.url, "vol", *flags)
         self._attach, self._mount_flags = attach, mount_flags
         self.mounts = {host: self._mount(host) for host in hosts}
         for mount in self.mounts.values():
             mount.worker()
 
     def _mount(self, host: str) -> Mount:
-        return self._attach(self._program, self._url, host, self._mount_flags)
+        return self._attach(self._program, self.url, host, self._mount_flags)
+
+    def add_mount(self, host: str) -> Mount:
+        self.mounts[host] = self._mount(host)
+        self.mounts[host].worker()
+        return self.mounts[host]
 
     def _start(self, node: int) -> "subprocess.Popen[bytes]":
         flags = ["--id", str(node), "--data-dir", f"node{node}", "--listen", NODES[node]]
         # An emulated machine would miss the default deadlines.
         flags += ["--heartbeat", "300ms", "--election-min", "1s", "--election-max", "2s"]
+        flags += self._node_flags
         return start(f"node{node}", self._program, "meta", *flags, *["--init"] * (node == 1))
 
     def _insist(self, *arguments: str) -> str:
@@ -204,13 +230,13 @@ class Cluster:
 
     def _leader(self) -> int:
         def named() -> int | None:
-            leader: int | None = json.loads(self._insist("raft", "status", self._url))["leader"]
+            leader: int | None = json.loads(self._insist("raft", "status", self.url))["leader"]
             return leader
 
         return wait_for("a leader", named)
 
     def transfer(self) -> None:
-        self._insist("raft", "transfer", self._url, str(self._leader() % len(NODES) + 1))
+        self._insist("raft", "transfer", self.url, str(self._leader() % len(NODES) + 1))
 
     def kill_mount(self, host: str) -> None:
         before = self.mounts[host].worker()

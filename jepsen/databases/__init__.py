@@ -1,0 +1,1 @@
+"""Runs PostgreSQL and SQLite on mounts under faults: docs/design/databases.md."""

@@ -1,0 +1,81 @@
+"""Ends sessions and fills quotas. The other faults are those of the differential workload."""
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+
+from differential.cluster import PATIENCE, Cluster, ClusterError, run, wait_for
+
+# A shorter timeout would end sessions during an election.
+SESSION_TIMEOUT = "6s"
+# No run comes near this limit.
+AMPLE = "100G"
+
+
+class Operator:
+    def __init__(self, program: str, cluster: Cluster) -> None:
+        self._program, self._cluster = program, cluster
+        self._volume = f"{cluster.url}/vol"
+
+    def _sessions(self) -> dict[str, str | None]:
+        """The mount point of each session, which a new leader may not know yet."""
+        command = (self._program, "status", self._volume, "--json")
+        # Its exit status also reports problems such as a silent mount.
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=PATIENCE, check=False
+        )
+        try:
+            status = json.loads(done.stdout)
+            if status["leader"] is not None and status["volumes"]:
+                return {it["session"]: it["mount_point"] for it in status["mounts"]}
+        except (json.JSONDecodeError, KeyError):
+            pass
+        raise ClusterError(f"`heliofs status` lists no sessions: {done.stderr.strip()}")
+
+    def _sessions_of(self, host: str) -> list[str]:
+        point = os.path.abspath(self._cluster.mounts[host].path)
+        return wait_for(
+            f"a session of mount {host}",
+            lambda: [session for session, it in self._sessions().items() if it == point],
+        )
+
+    def evict(self, host: str) -> None:
+        command = (self._program, "evict", self._volume, "--yes", "--json")
+        wait_for(f"the eviction of mount {host}", lambda: run(*command, *self._sessions_of(host)))
+
+    @contextmanager
+    def expired(self, hosts: Sequence[str]) -> Iterator[None]:
+        """Freezes the mounts, and enters the block once their sessions have timed out."""
+        sessions = {it for host in hosts for it in self._sessions_of(host)}
+        with ExitStack() as stack:
+            for host in hosts:
+                stack.enter_context(self._cluster.mounts[host].frozen())
+            wait_for("the sessions to time out", lambda: sessions.isdisjoint(self._sessions()))
+            yield
+
+    def _quota(self, *arguments: str) -> Any:
+        command = (self._program, "quota", *arguments, "--json")
+        return json.loads(wait_for("a quota command", lambda: run(*command)))
+
+    def limit(self, directory: str, capacity: str = AMPLE) -> None:
+        self._quota("set", self._volume, "--path", f"/{directory}", "--capacity", capacity)
+
+    def _counted(self, directory: str) -> Any:
+        quotas = (it for it in self._quota("list", self._volume) if it["state"] == "ready")
+        return next((it for it in quotas if it["name"] == f"/{directory}"), None)
+
+    @contextmanager
+    def filled(self, directories: Sequence[str], free_kib: int) -> Iterator[None]:
+        """Lowers the quota of each directory to about its usage."""
+        for it in directories:
+            quota = wait_for(f"the usage of {it}", partial(self._counted, it))
+            self.limit(it, f"{max(1, quota['used_bytes'] // 1024 + free_kib)}K")
+        try:
+            yield
+        finally:
+            for it in directories:
+                self.limit(it)

@@ -1,0 +1,1 @@
+"""Tests of the database workload that need no cluster."""
