@@ -5,7 +5,6 @@ import os
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from typing import Any
 
 from differential.cluster import PATIENCE, Cluster, ClusterError, run, wait_for
@@ -64,18 +63,9 @@ class Operator:
     def limit(self, directory: str, capacity: str = AMPLE) -> None:
         self._quota("set", self._volume, "--path", f"/{directory}", "--capacity", capacity)
 
-    def _counted(self, directory: str) -> Any:
-        quotas = (it for it in self._quota("list", self._volume) if it["state"] == "ready")
-        return next((it for it in quotas if it["name"] == f"/{directory}"), None)
-
-    @contextmanager
-    def filled(self, directories: Sequence[str], free_kib: int) -> Iterator[None]:
-        """Lowers the quota of each directory to about its usage."""
-        for it in directories:
-            quota = wait_for(f"the usage of {it}", partial(self._counted, it))
-            self.limit(it, f"{max(1, quota['used_bytes'] // 1024 + free_kib)}K")
-        try:
-            yield
-        finally:
-            for it in directories:
-                self.limit(it)
+    def fill(self, free_kib: int) -> None:
+        """Lowers each quota that has finished counting, so that it leaves at most this much."""
+        for quota in self._quota("list", self._volume):
+            kib = quota["used_bytes"] // 1024 + free_kib
+            if quota["state"] == "ready" and kib * 1024 < quota["capacity"]:
+                self.limit(quota["name"].lstrip("/"), f"{max(1, kib)}K")

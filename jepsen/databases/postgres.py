@@ -5,7 +5,7 @@ import shutil
 import signal
 import subprocess
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from differential.cluster import PATIENCE, ClusterError, run, start, wait_for
@@ -107,6 +107,9 @@ class Postgres:
 
     def verify(self, mount: str) -> None:
         """Moves the server to another mount, and checks everything there."""
+        # A server that is asked to stop during its crash recovery may never do so.
+        with suppress(ClusterError):
+            self._service.await_ready(self._patience)
         self._service.stop(self._patience)
         data = f"{mount}/{self.name}"
         self._service = Service(data)

@@ -124,6 +124,20 @@ class Runner:
             self._cluster.mounts[host].crash()
         self._crashes.append(time.monotonic())
 
+    def _fill_quotas(self, free_kib: int) -> None:
+        before = {it: it.tally.rejected_writes for it in self._clients}
+        try:
+            self._await(
+                "the full quotas to reject a write",
+                self._clients,
+                lambda it: it.tally.rejected_writes > before[it],
+                # A database frees space when it removes a journal or a WAL segment.
+                meanwhile=lambda: self._operator.fill(free_kib),
+            )
+        finally:
+            for name in self._settings.databases:
+                self._operator.limit(name)
+
     def _inject(self, fault: Fault) -> None:
         if fault.kind == "crash":
             self._crash(fault.hosts)
@@ -144,13 +158,7 @@ class Runner:
                 others = [it for it in self._clients if it.host not in fault.hosts]
                 self._await_commits(others, f"during the fault `{fault}`")
         elif fault.kind == "quota":
-            before = {it: it.tally.rejected_writes for it in self._clients}
-            with self._operator.filled(self._settings.databases, fault.free_kib):
-                self._await(
-                    "the full quotas to reject a write",
-                    self._clients,
-                    lambda it: it.tally.rejected_writes > before[it],
-                )
+            self._fill_quotas(fault.free_kib)
         elif fault.kills:
             self._cluster.kill_leader()
         else:
@@ -172,9 +180,16 @@ class Runner:
         goals = {it: it.tally.commits + COMMITS_AS_PROGRESS for it in clients}
         self._await(f"commits {when}", clients, lambda it: it.tally.commits >= goals[it])
 
-    def _await(self, what: str, clients: Sequence[Client], done: Callable[[Client], bool]) -> None:
+    def _await(
+        self,
+        what: str,
+        clients: Sequence[Client],
+        done: Callable[[Client], bool],
+        meanwhile: Callable[[], None] = lambda: None,
+    ) -> None:
         def all_done() -> bool:
             self._abort_if_wrong()
+            meanwhile()
             if late := [it for it in clients if not done(it)]:
                 lines = (f"\n  {it}, whose last error is {it.tally.last_error}" for it in late)
                 raise ClusterError("".join(lines))

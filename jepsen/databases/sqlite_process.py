@@ -31,6 +31,9 @@ def serve(path: str) -> None:
                 database.execute("pragma synchronous = full")
                 # A large transaction then writes pages before it commits.
                 database.execute("pragma cache_size = 20")
+                # A long WAL that is reused would keep commits from ever reaching a full quota.
+                database.execute("pragma wal_autocheckpoint = 100")
+                database.execute("pragma journal_size_limit = 65536")
             rows = [row for it in json.loads(line) for row in database.execute(it)]
             response = {"rows": [[str(it) for it in row] for row in rows]}
         except sqlite3.Error as error:
