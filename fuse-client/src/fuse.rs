@@ -494,10 +494,14 @@ impl Filesystem for Adapter {
         };
         let scope = Scope::of(kind).inode(ino);
         self.answer_in(scope, asked, reply::opened(reply), move |fs| async move {
-            fs.losses().check_open(ino.0, flags.0)?;
-            fs.kernel_side()
+            fs.losses().check_open(ino.0, flags.0, caller.uid)?;
+            let caching = fs
+                .kernel_side()
                 .open(ino.0, (how, flags.0), can_map_direct, caller)
-                .await
+                .await?;
+            fs.losses()
+                .opened(caching.opened.handle, flags.0, caller.uid);
+            Ok(caching)
         });
     }
 
@@ -528,6 +532,7 @@ impl Filesystem for Adapter {
                 .kernel_side()
                 .create(parent.0, &name, modes, exclusive, (how, read), caller)
                 .await?;
+            fs.losses().opened(created.1.handle, flags, caller.uid);
             Ok(fs.refresher().created(created, flags).await)
         });
     }
@@ -552,6 +557,7 @@ impl Filesystem for Adapter {
                 .kernel_side()
                 .create_unnamed(parent.0, modes, exclusive, caller);
             let created = fs.kernel_side().by_path(&[parent.0], created).await?;
+            fs.losses().opened(created.1.handle, flags, caller.uid);
             Ok(fs.refresher().created(created, flags).await)
         });
     }
@@ -728,7 +734,7 @@ impl Filesystem for Adapter {
         };
         let scope = Scope::of(kind).inode(ino).handle(handle);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
-            fs.losses().sync(handle.0).await
+            fs.sync(&*fs.file(handle.0)?).await
         });
     }
 

@@ -127,7 +127,7 @@ impl KernelSide<'_> {
 
     /// Like [`Fs::read`], in pieces that the kernel can take without another copy.
     pub async fn read(self, file: &FileHandle, read: Read) -> FsResult<Vec<Bytes>> {
-        self.0.losses().check_read(file)?;
+        self.0.losses().check_read(file.inode.ino)?;
         let pieces = self.0.refresher().read(file, read).await?;
         self.0
             .kernel

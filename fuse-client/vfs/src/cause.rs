@@ -7,7 +7,8 @@ use crate::errno::Errno;
 pub(crate) enum Overtaken {
     /// Another mount has changed the file since its [`Base`].
     Changed,
-    /// The same, but no `close` or `fsync` had succeeded, and the file's writers now fail.
+    /// The same, but the file's writers fail instead of the file: no `close` or `fsync` had
+    /// succeeded, or they have lost a write lock.
     ChangedBeforeSync,
     /// The volume went on without what it was written over, or may have: it was promoted by force in another region.
     Superseded,

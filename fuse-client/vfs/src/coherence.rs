@@ -25,6 +25,7 @@
 mod dentries;
 mod followed;
 mod pins;
+mod removed;
 mod revoke;
 mod shared;
 mod untracked;
@@ -336,6 +337,8 @@ impl Coherence {
         self.cache.release_pages(ino);
         told.before.attrs.remove(&ino);
         told.now.attrs.remove(&ino);
+        drop(told);
+        self.dentries.removed.release(ino);
     }
 
     /// Whether another mount took a name of `ino` away by which the kernel may still open it.

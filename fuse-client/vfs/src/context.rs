@@ -15,6 +15,7 @@ use meta_client::{ClientError, Session, Watcher};
 use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 
+use crate::buffer::shared::facts::Stamp;
 use crate::clock::Clock;
 use crate::coherence::Coherence;
 use crate::errno::{Errno, FsResult};
@@ -250,6 +251,16 @@ impl Context {
     /// The volume's epoch, as far as the session in use has seen: what is written now belongs to it.
     pub(crate) fn epoch(&self) -> u64 {
         self.session.load().seen().epoch.0.into()
+    }
+
+    /// For data that is written or committed now.
+    pub(crate) fn stamp(&self) -> Stamp {
+        let welcome = self.session.load().welcome();
+        Stamp {
+            epoch: self.epoch(),
+            session: welcome.session,
+            revoked_to: welcome.passed_over,
+        }
     }
 }
 

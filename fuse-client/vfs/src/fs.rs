@@ -110,7 +110,11 @@ impl Fs {
     ///
     /// Errors: the session is gone, or nobody answers; the records stay where they are, and the file system is to be stopped.
     pub async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
-        Recovery::new(&self.data).resume(found).await?;
+        let kernel = self.kernel.clone();
+        let stop_writers = Box::new(move |ino| kernel.stop_writers(ino));
+        Recovery::new(&self.data, stop_writers)
+            .resume(found)
+            .await?;
         self.upkeep.resumed();
         Ok(())
     }
@@ -363,10 +367,12 @@ impl Fs {
             // An interrupted call has not looked for losses, so it must not succeed.
             cancel::check()?;
         }
-        synced.and(
-            self.data
-                .acknowledge(&file.inode, &[Flag::Write, Flag::Fsync]),
-        )
+        synced.and_then(|()| {
+            self.cx
+                .coherence
+                .ledger
+                .report(file.inode.ino, &[Flag::Fsync])
+        })
     }
 
     /// fallocate.
@@ -389,7 +395,7 @@ impl Fs {
         length: u64,
         caller: Caller,
     ) -> FsResult<u32> {
-        self.losses().check_read(source.0)?;
+        self.losses().check_read(source.0.inode.ino)?;
         self.kernel.copy_range(source, target, length, caller).await
     }
 
@@ -447,9 +453,6 @@ impl Fs {
         wait: bool,
         _caller: Caller,
     ) -> FsResult<()> {
-        if !lock.flock && lock.kind != v1::LockKind::Unlock {
-            self.losses().begin_recovery(file.1).await?;
-        }
         self.kernel.lock(file, lock, wait).await
     }
 

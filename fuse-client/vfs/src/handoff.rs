@@ -25,6 +25,7 @@ pub use self::slots::{Slot, Slots};
 pub(crate) use self::snapshot::OpenFile;
 use self::snapshot::SavedInode;
 pub use self::snapshot::Snapshot;
+pub use crate::buffer::shared::BufferFiles;
 use crate::coherence::Coherence;
 use crate::deferred::log::Log;
 use crate::errno::Errno;
@@ -154,7 +155,6 @@ impl HandOff<'_> {
         let reserved = fs.cx.space.of(fs.session().id()).reserved.clone();
         let mut snapshot = Snapshot {
             files: fs.kernel.save_files(),
-            crashed_locks: fs.kernel.crashed_locks.save(),
             inodes: open.collect(),
             dropped: fs.data.dropped.lock().iter().copied().collect(),
             nameless: coherence.nameless.all(),
@@ -181,9 +181,6 @@ impl HandOff<'_> {
         }
         // After the files, whose opens would end the losses that last until a file is reopened.
         snapshot.restore_ledger(&coherence.ledger);
-        fs.kernel
-            .crashed_locks
-            .restore(&snapshot.crashed_locks, &coherence.ledger);
         for (ino, loss) in coherence.ledger.all() {
             if let (Some(inode), Some(trouble)) = (coherence.inodes.get(ino), Trouble::of(loss)) {
                 inode.lock().trouble = Some(trouble);

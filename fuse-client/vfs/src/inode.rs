@@ -3,8 +3,8 @@
 mod extent_cache;
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Position, SessionId};
@@ -15,10 +15,11 @@ use self::extent_cache::{ExtentCache, ExtentMemory};
 use crate::base::Base;
 use crate::buffer::batches::Batches;
 use crate::buffer::budget::{Budget, Share};
-use crate::buffer::closed::ClosedData;
 use crate::buffer::extents::ExtentMap;
-use crate::buffer::kept::arena::Facts;
+use crate::buffer::fence::Progress;
 use crate::buffer::pieces::Pieces;
+use crate::buffer::shared::SharedBuffer;
+use crate::buffer::shared::facts::Facts;
 use crate::errno::Errno;
 use crate::journal::{Journal, Kind, Mark};
 use crate::ledger::{Flag, Ledger, Loss};
@@ -62,9 +63,6 @@ pub(crate) struct Promise {
     pub(crate) is_unacknowledged: bool,
     /// Nothing has been written since a `close` returned early.
     pub(crate) is_closed: bool,
-    /// A writer has begun to close the file since the last write, while the session surely had its
-    /// locks. It may ignore the result.
-    pub(crate) has_seen_close: bool,
     /// A write without a reservation holds `changing`, and has the buffer to itself.
     pub(crate) is_writing_through: bool,
 }
@@ -234,7 +232,7 @@ impl Inode {
         }
     }
 
-    /// Records in the journal that a crash would lose data. The caller has locked the state.
+    /// Records in the journal that the file has data in the write buffer. The caller has locked the state.
     pub(crate) fn mark_unsynced(&self, journal: &Journal) {
         let mut unsynced = self.unsynced.lock();
         unsynced.get_or_insert_with(|| journal.mark(Kind::Data, self.ino, 0));
@@ -244,6 +242,11 @@ impl Inode {
     /// locked the state.
     pub(crate) fn mark_synced(&self) {
         *self.unsynced.lock() = None;
+    }
+
+    /// Whether the file has staged records, or one may be being written. `state` is this inode's.
+    pub(crate) fn has_records(&self, state: &InodeState) -> bool {
+        !state.records.is_empty() || self.staging.try_lock().is_err()
     }
 
     /// Whether a mapping has written data that no `close` will flush. `state` is this inode's.
@@ -310,24 +313,28 @@ impl std::ops::DerefMut for StateGuard<'_> {
 }
 
 impl StateGuard<'_> {
-    /// Makes the copy of closed data follow whatever has changed under this guard.
-    fn update_kept(&mut self) {
-        let Some(mut kept) = self.state.pieces.kept.take() else {
+    /// Tells the next worker whatever has changed under this guard.
+    fn publish(&mut self) {
+        let state = &mut *self.state;
+        if !state.pieces.is_shared() {
             return;
-        };
-        if self.state.pieces.is_empty() {
-            // Before the copy is dropped, because a mark without one counts as a loss.
-            self.inode.mark_synced();
-        } else if self.state.is_held_back() {
-            kept.update(|facts| *facts = self.state.refreshed(*facts));
-            self.state.pieces.kept = Some(kept);
         }
+        if state.pieces.hides_staged() && !self.inode.has_records(state) {
+            state.pieces.staged_are_gone();
+        }
+        state.pieces.notes.is_queued &= state.batches.queued.is_some();
+        let mut facts = Facts::default();
+        (facts.ino, facts.base) = (self.inode.ino, state.base);
+        (facts.mtime, facts.writer) = (state.mtime_on_wire(), state.writer);
+        (facts.is_late, facts.is_held_back) = (state.is_late, state.is_held_back());
+        facts.is_staged = !state.records.is_empty();
+        state.pieces.publish(facts);
     }
 }
 
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
-        self.update_kept();
+        self.publish();
         let changed = self.state.extent_bytes().abs_diff(self.extent_bytes);
         self.inode.extent_memory.changed(changed);
         let after = self.state.share();
@@ -386,16 +393,10 @@ impl InodeState {
         }
     }
 
-    /// `facts` with the current values of those that can change after a close.
-    pub(crate) fn refreshed(&self, facts: Facts) -> Facts {
-        Facts {
-            base: self.base,
-            mtime: self.mtime_on_wire(),
-            writer: self.writer,
-            // The reply to a truncation resets the size before the buffer is cut.
-            had_content: facts.had_content || self.size_hint > 0,
-            ..facts
-        }
+    /// How far programs have got with the uncommitted data.
+    pub(crate) fn progress(&self) -> Progress {
+        let is_closed = self.is_held_back() || self.pieces.notes.has_seen_close;
+        Progress::of(!self.records.is_empty(), is_closed)
     }
 
     /// Takes out records that are not needed any more, oldest first: nothing of them is uncommitted, and what was written over
@@ -540,6 +541,14 @@ impl InodeState {
         self.is_late |= !self.pieces.is_empty();
     }
 
+    /// A writer's `close` has not stored the data, so another host may repeat its job. A later
+    /// commit must not overwrite that result. Appends move to the end instead.
+    pub(crate) fn writer_gave_up(&mut self) {
+        if !self.pieces.tail.is_floating() {
+            self.let_others_in();
+        }
+    }
+
     /// Everything that the server told may be outdated.
     pub fn forget(&mut self) {
         self.content = None;
@@ -553,7 +562,8 @@ pub struct InodeTable {
     budget: Arc<Budget>,
     ledger: Arc<Ledger>,
     extent_memory: Arc<ExtentMemory>,
-    pub(crate) closed: ClosedData,
+    /// It is not set in a client without a keeper.
+    pub(crate) shared: OnceLock<Arc<SharedBuffer>>,
 }
 
 const SHARDS: usize = 16;
@@ -584,7 +594,7 @@ impl InodeTable {
             budget,
             ledger,
             extent_memory: Arc::default(),
-            closed: ClosedData::default(),
+            shared: OnceLock::new(),
         }
     }
 
@@ -609,6 +619,14 @@ impl InodeTable {
     pub(crate) fn record_loss(&self, ino: u64, state: &mut InodeState, loss: Loss) {
         self.ledger.record(ino, loss);
         state.trouble = self.ledger.get(ino).and_then(Trouble::of);
+    }
+
+    /// Like [`Self::record_loss`], for an inode that need not be open.
+    pub(crate) fn lose(&self, ino: u64, loss: Loss) {
+        match self.shard(ino).lock().get(&ino) {
+            Some(inode) => self.record_loss(ino, &mut inode.lock(), loss),
+            None => self.ledger.record(ino, loss),
+        }
     }
 
     /// The inode with one more handle.

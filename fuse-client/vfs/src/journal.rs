@@ -19,7 +19,6 @@ pub(crate) mod memory;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -222,12 +221,7 @@ impl Marks {
 ///
 /// Errors: it has overflowed or has an unknown layout, so nobody knows what was lost.
 pub(crate) fn read(file: &File) -> io::Result<Vec<Fact>> {
-    let words = |first: u64, count: usize| {
-        let mut bytes = vec![0; 8 * count];
-        file.read_exact_at(&mut bytes, 8 * first)?;
-        let words = bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes);
-        io::Result::Ok(words.collect::<Vec<u64>>())
-    };
+    let words = |first, count| memory::read_words(file, first, count);
     let unknown = || io::Error::other("the crash journal has an unknown layout");
     let used = match words(0, 2)?[..] {
         [MAGIC, OVERFLOWED] => return Err(io::Error::other("the crash journal has overflowed")),

@@ -3,13 +3,14 @@
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
 //! - `write_space`: makes a write fail if it does not fit
 //! - `reopen`: opens by a path that another mount has changed meanwhile
+//! - `bind_mounts`: removed files that it still shows
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
 //! - `refresh`: the size, permissions and pages that it has of files; `mappings`: its dirty pages
 
 mod access;
+mod bind_mounts;
 mod close;
 pub mod content;
-mod crashed_locks;
 pub mod file;
 pub mod lock;
 mod lock_waits;
@@ -61,7 +62,6 @@ pub(crate) struct Kernel {
     sent_back: SentBack,
     locks: lock::FileLocks,
     pub(crate) lock_waits: lock_waits::LockWaits,
-    pub(crate) crashed_locks: crashed_locks::CrashedLocks,
     locked_ranges: locked_ranges::LockedRanges,
     pub(crate) refresher: Arc<refresh::Refresher>,
     journal: Journal,
@@ -83,7 +83,6 @@ impl Kernel {
             sent_back: SentBack::default(),
             locks: lock::FileLocks::default(),
             lock_waits: lock_waits::LockWaits::default(),
-            crashed_locks: crashed_locks::CrashedLocks::default(),
             locked_ranges: locked_ranges::LockedRanges::default(),
             refresher: refresh::Refresher::new(names),
             locked: Mutex::new(Marks::of(&journal)),
@@ -116,7 +115,7 @@ impl Kernel {
         let session = self.cx.session.load();
         // A read at the end of a damaged file must ask for the size, so that it can fail.
         if session.lease_left().is_zero()
-            || self.cx.coherence.ledger.has(ino, Flag::Read)
+            || self.cx.coherence.ledger.has(ino, Flag::Use)
             || self.moves.watches(ino)
         {
             return Duration::ZERO;

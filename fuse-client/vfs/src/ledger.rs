@@ -95,30 +95,15 @@ impl Ledger {
         self.get(ino).map_or(Ok(()), |loss| loss.check(&[flag]))
     }
 
-    /// Like [`Self::check`] for any of these flags, which are then cleared.
+    /// Like [`Self::check`] for any of these flags. That ends them, unless the file has lost data.
     pub(crate) fn report(&self, ino: u64, flags: &[Flag]) -> Result<(), Errno> {
-        let before = self.update(ino, |loss| loss.without(flags));
-        before.map_or(Ok(()), |loss| loss.check(flags))
-    }
-
-    /// Like [`Self::report`], to a program that continues or syncs the file. It then knows of the
-    /// loss, so the file becomes an ordinary one.
-    pub(crate) fn acknowledge(&self, ino: u64, flags: &[Flag]) -> Result<(), Errno> {
-        let before = self.update(ino, |loss| match loss.check(flags) {
-            Ok(()) => loss,
-            Err(_) => loss.acknowledged().without(flags),
-        });
+        let before = self.update(ino, |loss| loss.reported(flags));
         before.map_or(Ok(()), |loss| loss.check(flags))
     }
 
     /// Clears flags without telling anybody.
     pub(crate) fn lift(&self, ino: u64, flags: &[Flag]) {
         self.update(ino, |loss| loss.without(flags));
-    }
-
-    /// A database has begun its recovery, which takes care of the loss.
-    pub(crate) fn recovered(&self, ino: u64) {
-        self.update(ino, Loss::recovered);
     }
 
     /// A program has opened the file for writing.

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use heliofs_proto::ids::Ino;
 
 use crate::cause::Cause;
-use crate::data::handle::FileHandle;
+use crate::data::handle::{FileHandle, NO_UPDATER};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
 use crate::ledger::{Flag, Ledger, Loss};
@@ -42,31 +41,43 @@ impl Fs {
 }
 
 impl<'a> Losses<'a> {
-    /// Whether a program that lost its writes to the file may still be running.
-    fn has_failed_writer(self, ino: u64) -> bool {
-        let mut files = self.fs.kernel.files.all().into_iter();
-        files.any(|it| it.inode.ino == ino && it.is_writable && it.lost_lock().is_some())
+    /// Comes before an open by `uid` with these flags. The fenced processes of a database still
+    /// share their memory of the lost writes, so a new one must not join them on older pages.
+    pub fn check_open(self, ino: u64, flags: i32, uid: u32) -> FsResult<()> {
+        let updates = flags & (libc::O_ACCMODE | libc::O_TRUNC) == libc::O_RDWR;
+        if !updates || !self.ledger.has(ino, Flag::Publish) {
+            return Ok(());
+        }
+        let may_remember = |file: &FileHandle| {
+            let is_same_user = file.updater.get().is_none_or(|updater| *updater == uid);
+            file.is_writable && file.lost_lock().is_some() && is_same_user
+        };
+        if self
+            .fs
+            .kernel
+            .files
+            .all()
+            .iter()
+            .any(|file| may_remember(file))
+        {
+            return Err(Errno::IO);
+        }
+        Ok(())
     }
 
-    /// Comes before an open with these flags. A database must not join processes whose shared
-    /// memory still refers to what was lost.
-    pub fn check_open(self, ino: u64, flags: i32) -> FsResult<()> {
-        let updates = flags & (libc::O_ACCMODE | libc::O_TRUNC) == libc::O_RDWR;
-        match self.ledger.check(ino, Flag::Read) {
-            Err(errno) if updates && self.has_failed_writer(ino) => Err(errno),
-            _ => Ok(()),
+    /// Follows an open by `uid` with these flags.
+    pub fn opened(self, handle: u64, flags: i32, uid: u32) {
+        let updates = flags & libc::O_ACCMODE == libc::O_RDWR;
+        if let Ok(file) = self.fs.kernel.files.get(handle) {
+            file.updater
+                .get_or_init(|| if updates { uid } else { NO_UPDATER });
         }
     }
 
     /// Comes before the kernel learns the size for a read or a seek through `handle`. It would take
     /// the end of what is left for the end of the file, without sending the read.
     pub fn check_size(self, ino: u64, handle: Option<u64>) -> FsResult<()> {
-        match handle {
-            Some(handle) if self.ledger.has(ino, Flag::Read) => {
-                self.report_to_reader(&*self.fs.file(handle)?)
-            }
-            _ => Ok(()),
-        }
+        handle.map_or(Ok(()), |_| self.check_read(ino))
     }
 
     /// The kernel has written a mapped page through a failed handle, and will not offer it again.
@@ -78,74 +89,10 @@ impl<'a> Losses<'a> {
         }
     }
 
-    /// Comes before a read. The kernel repeats a failed read-ahead, so the handle keeps failing.
-    pub(crate) fn check_read(self, file: &FileHandle) -> FsResult<()> {
-        if self.ledger.has(file.inode.ino, Flag::Use) {
-            return Err(file.inode.lock().lost().unwrap_or(Errno::IO));
-        }
-        self.report_to_reader(file)
-            .inspect_err(|_| file.lose_lock())
-    }
-
-    fn report_to_reader(self, file: &FileHandle) -> FsResult<()> {
-        let ino = file.inode.ino;
-        if !file.is_writable {
-            self.ledger.check(ino, Flag::Read)
-        } else if self.ledger.has(ino, Flag::WasLocked) {
-            // SQLite reads the header of its database before it takes the lock.
-            Ok(())
-        } else {
-            self.ledger.acknowledge(ino, &[Flag::Read])
-        }
-    }
-
-    /// `fsync` of a handle that may have failed. A program that syncs its file and gets the error
-    /// knows of the loss, and reads what is left when it restarts.
-    pub async fn sync(self, handle: u64) -> FsResult<()> {
-        let file = self.fs.kernel.files.get(handle)?;
-        let Some(errno) = file.lost_lock() else {
-            return self.fs.sync(&file).await;
-        };
-        if file.is_writable && self.ledger.has(file.inode.ino, Flag::WasOpen) {
-            self.ledger.lift(file.inode.ino, &[Flag::Read]);
-        }
-        Err(errno)
-    }
-
-    /// A program asks for a record lock on `locked`, as a database does before it reads its
-    /// journal. To it, unsynced writes that a former process lost are as after a power failure.
-    pub(crate) async fn begin_recovery(self, locked: u64) -> FsResult<()> {
-        let mut interrupted = self.ledger.with(Flag::WasOpen);
-        interrupted.retain(|ino| self.ledger.has(*ino, Flag::Fsync));
-        if interrupted.is_empty() {
-            return Ok(());
-        }
-        let names = &self.fs.kernel.names;
-        let beside = Box::pin(async {
-            let directory = names.get_attr(locked).await?.attr.parent;
-            names.select(Scope::Directory(directory), interrupted).await
-        });
-        for ino in beside.await? {
-            if !self.has_failed_writer(ino) && Box::pin(self.belongs_to(ino, locked)).await? {
-                self.ledger.recovered(ino);
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether a file in the directory of `locked` is a part of that database. SQLite appends a
-    /// suffix to the name, while LevelDB and RocksDB lock their whole directory.
-    async fn belongs_to(self, ino: u64, locked: u64) -> FsResult<bool> {
-        if ino == locked {
-            return Ok(true);
-        }
-        self.fs.data.outbox.settled(&[ino, locked]).await?;
-        let session = self.fs.session();
-        let Some(database) = session.path_of(Ino(locked)).await? else {
-            return Ok(false);
-        };
-        let path = session.path_of(Ino(ino)).await?.unwrap_or_default();
-        Ok(database.ends_with("/LOCK") || path.starts_with(&format!("{database}-")))
+    /// Comes before a read.
+    pub(crate) fn check_read(self, ino: u64) -> FsResult<()> {
+        let loss = self.ledger.get(ino).filter(|loss| loss.has(Flag::Use));
+        loss.and_then(Loss::rejection).map_or(Ok(()), Err)
     }
 
     /// Lists the losses of `top` and of everything below it, or of the whole mount, by path. With

@@ -7,6 +7,7 @@
 
 pub mod attr;
 pub mod dir;
+mod keep;
 pub mod namespace;
 mod open_ahead;
 mod publish;

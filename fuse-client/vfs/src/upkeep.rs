@@ -13,7 +13,6 @@ mod activity;
 mod adopt;
 mod calls;
 mod feature_version;
-mod fence;
 mod queries;
 mod recalls;
 mod reclaim;
@@ -33,8 +32,8 @@ use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::data::Data;
-use crate::data::write::closed;
 use crate::data::write::flusher::Flusher;
+use crate::data::write::inherited;
 use crate::kernel::Kernel;
 use crate::outbox::{Fate, Outbox};
 use crate::types::KERNEL_LIFETIME_MAX;
@@ -91,8 +90,8 @@ impl Upkeep {
             Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
         }));
         runtime.spawn_boxed(Flusher::new(data).run());
-        if let Some(arena) = cx.coherence.inodes.closed.arena() {
-            cx.spawn_until_stop(closed::run_release(arena.clone()));
+        if let Some(buffer) = cx.coherence.inodes.shared.get() {
+            cx.spawn_until_stop(inherited::run_release(buffer.clone()));
         }
         cx.spawn_until_stop(data.mover.clone().run());
         cx.spawn_until_stop(upkeep.clone().run_recalls());

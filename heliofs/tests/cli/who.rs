@@ -217,7 +217,7 @@ fn the_changelog_names_the_user_and_the_mount_of_a_change() {
 fn a_line_about_a_file_says_which_one_and_of_which_volume() {
     let (cluster, mount) = shared("named", &["--io-timeout", "1s"]);
     Outage::begin(&cluster.directory.join("bucket/named"));
-    fs::write(mount.join("shared/big"), vec![7; 100_000]).unwrap();
+    fs::write(mount.join("shared/big"), vec![7; 300_000]).unwrap();
     let line = wait_for("a line", Duration::from_secs(120), || {
         let log = mount.process.log();
         let mut lines = log

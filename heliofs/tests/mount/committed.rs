@@ -2,11 +2,13 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::path::PathBuf;
 
 use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, umount2};
 
 use super::vanishing::{PATIENCE, without_expiry};
-use crate::support::{Cluster, Mount, Outage, noise, wait_for};
+use crate::support::{Cluster, Mount, Outage, Process, noise, wait_for};
 
 fn committed_bytes(cluster: &Cluster) -> u64 {
     cluster.volume("vol")["used_bytes"].as_u64().unwrap()
@@ -107,4 +109,61 @@ fn a_reader_does_not_wait_for_the_data_of_a_writer() {
     file.write_all(&noise(300_000, 1)).unwrap();
     nix::unistd::close(File::open(mount.join("log")).unwrap()).unwrap();
     outage.end();
+}
+
+struct Bound(PathBuf);
+
+impl Drop for Bound {
+    fn drop(&mut self) {
+        umount2(&self.0, MntFlags::MNT_DETACH).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_bind_mount_of_a_file_outlives_its_replacement_and_its_removal() {
+    let cluster = without_expiry(1);
+    let mount = cluster.mount("vol");
+    let names = ["replaced", "removed"];
+    let bound = names.map(|name| {
+        let (source, target) = (mount.join(name), cluster.directory.join(name));
+        fs::write(&source, name).unwrap();
+        fs::write(&target, "").unwrap();
+        let none = None::<&str>;
+        nix::mount::mount(Some(&source), &target, none, MsFlags::MS_BIND, none).unwrap();
+        Bound(target)
+    });
+    fs::write(mount.join("new"), "new").unwrap();
+    fs::rename(mount.join("new"), mount.join("replaced")).unwrap();
+    fs::remove_file(mount.join("removed")).unwrap();
+    // The cluster would free the other two files before this one.
+    fs::write(mount.join("witness"), noise(1000, 1)).unwrap();
+    fs::remove_file(mount.join("witness")).unwrap();
+    let uses = |bytes| (committed_bytes(&cluster) <= bytes).then_some(());
+    wait_for("the witness to be freed", PATIENCE, || uses(100));
+    for (bound, name) in bound.into_iter().zip(names) {
+        assert_eq!(fs::read_to_string(&bound.0).unwrap(), name);
+    }
+    wait_for("the former files to be freed", PATIENCE, || uses(3));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_killed_writer_does_not_overwrite_the_result_of_the_next_job() {
+    let cluster = without_expiry(1);
+    let (mount, other) = (cluster.mount("vol"), cluster.mount("vol"));
+    let outage = Outage::begin(&cluster.directory.join("bucket/vol"));
+    let script = "import signal, sys; f = open(sys.argv[1], 'wb', 0); f.write(bytes(1 << 20)); print('written', flush=True); signal.pause()";
+    let log = cluster.directory.join("job.log");
+    let mut job = Process::start("job", &log, "python3".as_ref(), |command| {
+        command.args(["-c", script]).arg(mount.join("result"));
+    });
+    job.wait_for_line("written");
+    job.kill();
+    fs::write(other.join("result"), "next").unwrap();
+    outage.end();
+    mount
+        .process
+        .wait_for_line("uncommitted data is not stored");
+    assert_eq!(fs::read(other.join("result")).unwrap(), b"next");
 }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use nix::sys::signal::{Signal, kill};
 
+use super::handoff::upgrade;
 use super::vanishing::{PATIENCE, without_expiry};
 use crate::support::{Cluster, Mount, noise, wait_for};
 
@@ -71,6 +72,36 @@ fn a_lost_write_lock_stops_every_writer_and_later_opens_continue() {
     assert_eq!(found, b"committed again");
 }
 
+/// PostgreSQL takes no lock, and each connection has a process that opens the tables itself.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_database_does_not_read_older_pages_before_its_fenced_processes_have_ended() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", LAZY);
+    let update = |name| {
+        File::options()
+            .read(true)
+            .write(true)
+            .open(mount.join(name))
+    };
+    let [lock, _log] = ["lock", "log"].map(|it| append(&mount, it, b""));
+    lock.lock().unwrap();
+    let [wal, mut table] = ["wal", "table"].map(|name| {
+        fs::write(mount.join(name), "old").unwrap();
+        update(name).unwrap()
+    });
+    table.write_all(b"new").unwrap();
+    lose_session(&cluster, &mount);
+
+    drop(table);
+    assert_fails(update("table").map(drop));
+    upgrade(&mount, &[]);
+    assert_fails(update("table").map(drop));
+    drop(wal);
+    let table = wait_for("the release", PATIENCE, || update("table").ok());
+    assert_eq!(io::read_to_string(table).unwrap(), "old");
+}
+
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_lost_read_lock_spares_the_writers_of_other_files() {
@@ -114,6 +145,25 @@ fn synced_staged_data_outlives_the_lock_of_its_file() {
     lose_session(&cluster, &mount);
     assert_fails(file.write_all(b"late"));
     assert!(fs::read(cluster.mount("vol").join("db")).unwrap() == noise(300_000, 1));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_staged_file_that_the_next_holder_has_changed_needs_no_operator() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", &["--writeback", "--upload-delay", "10m"]);
+    let other = cluster.mount("vol");
+    let file = append(&mount, "db", &noise(300_000, 1));
+    file.lock().unwrap();
+    file.sync_all().unwrap();
+    let session = session_of(&cluster, &mount);
+    mount.process.freeze();
+    evict(&cluster, &session);
+    fs::write(other.join("db"), "theirs").unwrap();
+    mount.process.signal(Signal::SIGCONT);
+    mount.process.wait_for_line("resumed with a new session");
+    assert_fails(file.sync_all());
+    assert_eq!(fs::read(mount.join("db")).unwrap(), b"theirs");
 }
 
 #[test]

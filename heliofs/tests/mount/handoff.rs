@@ -10,6 +10,7 @@ mod soak;
 mod survival;
 mod unmounted;
 mod without_resend;
+mod writes;
 
 use crate::support;
 
@@ -44,7 +45,7 @@ fn try_upgrade(mount: &Mount, flags: &[&str]) -> Ran {
 }
 
 /// Upgrades, and checks that another worker serves under the same keeper.
-fn upgrade(mount: &Mount, flags: &[&str]) {
+pub(super) fn upgrade(mount: &Mount, flags: &[&str]) {
     let before = mount.worker();
     let ran = try_upgrade(mount, &[flags, &["--json"]].concat());
     let upgraded = &ran.success().json()["upgraded"][0];

@@ -41,7 +41,7 @@ fn on_two_hosts(script: &str) {
 fn the_next_holder_of_a_lock_file_sees_mapped_data() {
     on_two_hosts(
         "
-lock = open('lock', 'w')
+lock = open('lock', 'w+')
 fcntl.flock(lock, fcntl.LOCK_EX)
 unmap(write_mapped('unmapped'))
 fcntl.flock(lock, fcntl.LOCK_UN)

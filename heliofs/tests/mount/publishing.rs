@@ -233,6 +233,8 @@ fn rejected_data_is_reported_and_not_published() {
     fs::hard_link(a.join("d/staging/file"), a.join("d/published")).unwrap_err();
     assert_eio(rename(&a, "d/staging", "d/published"));
     assert_eio(sync(&a.join("d/staging")));
+    assert_eio(sync(&a.join("d/staging")));
+    fs::remove_file(a.join("d/staging/file")).unwrap();
     sync(&a.join("d/staging")).unwrap();
     assert!(!b.join("d/published").exists());
 }

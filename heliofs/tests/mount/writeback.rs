@@ -136,6 +136,18 @@ fn write_synced(path: &Path, bytes: &[u8]) -> File {
     file
 }
 
+/// Checks that the file fails because it has lost data, and accepts that loss.
+fn clear_loss(set: &Writeback, path: &Path) {
+    for _ in 0..2 {
+        let errno = File::open(path).unwrap_err().raw_os_error();
+        assert!(matches!(errno, Some(libc::ESTALE | libc::EIO)), "{errno:?}");
+    }
+    let cleared = set
+        .cluster
+        .run(&["losses", path.to_str().unwrap(), "--clear"]);
+    cleared.success();
+}
+
 /// The kernel's pages are not what is to be looked at.
 fn read_anew(path: &Path) -> Vec<u8> {
     let file = File::open(path).unwrap();
@@ -490,6 +502,7 @@ fn what_others_changed_meanwhile_is_not_overwritten_and_nothing_is_thrown_away()
         .unwrap();
     fs::remove_file(other.join("removed")).unwrap();
     let mount = set.mount(HELD);
+    clear_loss(&set, &mount.join("changed"));
     assert_eq!(fs::read(mount.join("changed")).unwrap(), b"newer");
     assert!(!mount.join("removed").exists());
     assert!(fs::read(other.join("kept")).unwrap() == content(1, 100_000));
@@ -503,10 +516,10 @@ fn what_others_changed_meanwhile_is_not_overwritten_and_nothing_is_thrown_away()
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_the_unmount() {
+fn rejected_staged_data_fails_its_file_and_the_unmount_until_it_is_dealt_with() {
     let set = Writeback::new("told", &[]);
     let mut mount = set.mount(HELD);
-    let names = ["synced", "continued", "rewritten", "removed", "forgotten"];
+    let names = ["cleared", "rewritten", "removed", "forgotten"];
     for name in names {
         write_synced(&mount.join(name), &content(1, 100_000));
     }
@@ -517,15 +530,7 @@ fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_t
         write_synced(&other.join(name), b"newer");
     }
     let mount = set.mount(HELD);
-    let errno = |result: std::io::Result<()>| result.unwrap_err().raw_os_error();
-    let synced = File::open(mount.join("synced")).unwrap();
-    assert_eq!(errno(synced.sync_all()), Some(libc::EIO));
-    synced.sync_all().unwrap();
-    let continued = File::options().append(true).open(mount.join("continued"));
-    let mut continued = continued.unwrap();
-    assert_eq!(errno(continued.write_all(b"more")), Some(libc::EIO));
-    continued.write_all(b"more").unwrap();
-    drop((synced, continued));
+    clear_loss(&set, &mount.join("cleared"));
     write_synced(&mount.join("rewritten"), b"whole");
     fs::remove_file(mount.join("removed")).unwrap();
     let ran = set.cluster.run(&["umount", mount.path.to_str().unwrap()]);
@@ -533,7 +538,7 @@ fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_t
     let named = names.map(|name| ran.err.contains(name));
     assert_eq!(
         (ran.code, named),
-        (1, [false, false, false, false, true]),
+        (1, [false, false, false, true]),
         "{ran:?}"
     );
 }
@@ -661,6 +666,7 @@ fn what_was_taken_over_beside_another_mount_does_not_lie_over_its_newer_data() {
     });
     look_at_what_was_kept_aside(&set);
     assert_eq!(fs::read(other.join("written")).unwrap(), b"newer");
+    clear_loss(&set, &mount.join("written"));
     assert_eq!(fs::read(mount.join("written")).unwrap(), b"newer");
     assert!(set.staged("").is_empty());
 }
@@ -700,6 +706,7 @@ fn what_is_synced_later_does_not_carry_older_staged_data_over_that_of_others() {
     let now = fs::read(other.join("written")).unwrap();
     assert!(now.starts_with(b"newer"), "overwritten by older data");
     drop(ours);
+    clear_loss(&set, &mount.join("written"));
     assert!(fs::read(mount.join("written")).unwrap() == now);
 }
 
@@ -891,6 +898,8 @@ fn what_others_put_together_from_one_s_own_segments_is_theirs() {
     let staged = [b"staged", &whole[6..]].concat();
 
     let mount = set.mount(&["--writeback"]);
+    clear_loss(&set, &mount.join("copied"));
+    clear_loss(&set, &mount.join("cloned"));
     for (name, expected) in [("copied", &copied), ("cloned", &whole), ("kept", &staged)] {
         assert!(read_anew(&mount.join(name)) == *expected, "{name}");
     }
@@ -922,6 +931,9 @@ fn a_commit_that_others_built_on_while_its_answer_was_lost_is_not_repeated() {
         let synced = file.sync_all();
         drop(file);
         assert!(read_anew(&other.join(&name)) == expected, "{synced:?}");
+        if synced.is_err() {
+            clear_loss(&set, &mount.join(&name));
+        }
         assert!(read_anew(&mount.join(&name)) == expected, "{synced:?}");
         synced.is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE))
     });

@@ -6,6 +6,9 @@
 //! ([`crate::staging`]), until they are committed, so that reads never depend on an upload and an upload can be repeated under
 //! another segment id.
 
+mod piece;
+mod recovery;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,8 +17,10 @@ use blockstore::segment::layout::PAGE_BYTES;
 use bytes::Bytes;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 
-use super::kept::Kept;
+use self::piece::{Content, Piece};
 use super::runs::reaching;
+use super::shared::facts::Notes;
+use super::shared::index::Record;
 use super::tail::{Shift, Tail};
 use crate::staging::{RecordFile, StagedRecord};
 
@@ -149,73 +154,11 @@ impl Held {
         rest
     }
 
-    /// Everything before `at`, split off.
-    fn split_to(&mut self, at: usize) -> Self {
-        let rest = self.split_off(at);
-        std::mem::replace(self, rest)
-    }
-
     /// A part of them.
     fn slice(&self, range: Range<usize>) -> Self {
         let mut part = self.clone();
         part.split_off(range.end);
         part.split_off(range.start)
-    }
-}
-
-#[derive(Clone, Debug)]
-enum Content {
-    Open(Vec<u8>),
-    Frozen { held: Held, sent: Option<Sent> },
-}
-
-impl Content {
-    fn len(&self) -> u64 {
-        match self {
-            Self::Open(bytes) => bytes.len() as u64,
-            Self::Frozen { held, .. } => held.len() as u64,
-        }
-    }
-
-    fn memory(&self) -> u64 {
-        match self {
-            Self::Open(bytes) => bytes.len() as u64,
-            Self::Frozen { held, .. } => held.memory(),
-        }
-    }
-
-    fn is_safe(&self) -> bool {
-        matches!(self, Self::Frozen { held, .. } if held.is_safe())
-    }
-
-    /// Its bytes, unless they are staged.
-    fn unsafe_bytes(&self) -> Option<&[u8]> {
-        match self {
-            Self::Open(bytes) => Some(bytes),
-            Self::Frozen { held, .. } => held.bytes.as_deref().filter(|_| !held.is_safe()),
-        }
-    }
-
-    /// The upload that it is part of.
-    fn batch(&self) -> Option<u64> {
-        match self {
-            Self::Open(_) => None,
-            Self::Frozen { sent, .. } => sent.map(|sent| sent.batch),
-        }
-    }
-
-    /// Everything from `at` on, split off.
-    fn split_off(&mut self, at: usize) -> Self {
-        match self {
-            Self::Open(bytes) => Self::Open(bytes.split_off(at)),
-            Self::Frozen { held, sent } => Self::Frozen {
-                held: held.split_off(at),
-                sent: sent.map(|sent| Sent {
-                    frame_offset: sent.frame_offset + at as u32,
-                    ..sent
-                }),
-            },
-        }
     }
 }
 
@@ -298,7 +241,9 @@ impl SentPiece {
 /// Uncommitted bytes of one file.
 #[derive(Debug, Default)]
 pub struct Pieces {
-    map: BTreeMap<u64, Content>,
+    /// `None` without a keeper. It comes first, so that a drop withdraws all pieces in one step.
+    record: Option<Record>,
+    map: BTreeMap<u64, Piece>,
     bytes: u64,
     /// Those of `bytes` that are in memory.
     memory: u64,
@@ -310,8 +255,7 @@ pub struct Pieces {
     /// What was overwritten of batches that are on their way.
     passing: BTreeMap<u64, Passing>,
     pub(crate) tail: Tail,
-    /// The copy of the bytes that a close has acknowledged. The inode's guard drops it.
-    pub(crate) kept: Option<Kept>,
+    pub(crate) notes: Notes,
 }
 
 /// Overwritten bytes that will be committed all the same.
@@ -382,50 +326,44 @@ impl Pieces {
             return 0;
         }
         self.tail.pin();
-        self.overwrite_kept(offset, data);
+        self.notes = Notes {
+            stamp: self.notes.stamp,
+            truncating_to: self.notes.truncating_to,
+            sent: self.notes.sent,
+            ..Notes::default()
+        };
         let end = offset + data.len() as u64;
         // In place, the most frequent overwrite: the same block again, or a part of an open run.
-        if let Some((start, Content::Open(bytes))) = self.map.range_mut(..=offset).next_back() {
-            let at = (offset - start) as usize;
-            if at < bytes.len() && at + data.len() <= bytes.len() {
-                bytes[at..at + data.len()].copy_from_slice(data);
-                return bytes.len();
-            }
+        if let Some((start, piece)) = self.map.range_mut(..=offset).next_back()
+            && let Some(part) = piece.open_part((offset - start) as usize..(end - start) as usize)
+        {
+            part.copy_from_slice(data);
+            return piece.len() as usize;
         }
-        self.cut(offset..end);
+        // They stay in the index until the new bytes are there, or a crash would show older ones.
+        let _replaced = self.take(offset..end);
         self.bytes += data.len() as u64;
         self.memory += data.len() as u64;
-        // Appending to an open run, the most frequent write of all. It is filled to the brim: a run that is almost full would stay
-        // here while later ones are stored, and the file would have a hole meanwhile.
-        let (mut rest, mut filled) = (data, 0);
-        if let Some((start, Content::Open(bytes))) = self.map.range_mut(..offset).next_back()
-            && start + bytes.len() as u64 == offset
-            && bytes.len() < piece_bytes_max
+        let (mut rest, mut filled, mut capacity) = (data, 0, 0);
+        if let Some((start, before)) = self.map.range_mut(..offset).next_back()
+            && start + before.len() == offset
         {
-            filled = piece_bytes_max.min(bytes.len() + data.len());
-            if bytes.capacity() < filled {
-                let doubled = (bytes.capacity() * 2).min(piece_bytes_max);
-                bytes.reserve_exact(doubled.max(filled) - bytes.len());
+            // Appending to an open run, the most frequent write of all. It is filled to the brim: a run that is almost full would stay
+            // here while later ones are stored, and the file would have a hole meanwhile.
+            if before.is_open() && before.len() < piece_bytes_max as u64 {
+                rest = &data[before.fill(data, piece_bytes_max)..];
+                filled = before.len() as usize;
             }
-            let fits;
-            (fits, rest) = data.split_at(filled - bytes.len());
-            bytes.extend_from_slice(fits);
+            // A writer that has filled one piece will probably fill the next. Growing it step by
+            // step would copy most of its bytes again.
+            if before.len() >= piece_bytes_max as u64 {
+                capacity = piece_bytes_max;
+            }
         }
         if !rest.is_empty() {
             let start = end - rest.len() as u64;
-            // A writer that has filled one piece will probably fill the next. Growing it step by
-            // step would copy most of its bytes again.
-            let follows_full = self
-                .map
-                .range(..start)
-                .next_back()
-                .is_some_and(|(at, before)| {
-                    at + before.len() == start && before.len() >= piece_bytes_max as u64
-                });
-            let capacity = if follows_full { piece_bytes_max } else { 0 };
-            let mut bytes = Vec::with_capacity(capacity.max(rest.len()));
-            bytes.extend_from_slice(rest);
-            self.map.insert(start, Content::Open(bytes));
+            let piece = Piece::open(self.record.as_ref(), start, capacity, rest);
+            self.map.insert(start, piece);
         }
         filled.max(rest.len())
     }
@@ -456,37 +394,51 @@ impl Pieces {
             .map(|(at, content)| (shift.apply(at), content))
             .collect();
         self.tail.from = Some(to);
+        if let Some(record) = &mut self.record {
+            record.origin = record.origin.wrapping_add(to).wrapping_sub(from);
+        }
         Some(shift)
     }
 
     /// Drops what lies in `range`.
     pub fn cut(&mut self, range: Range<u64>) {
-        if range.is_empty() {
-            return;
-        }
-        self.tail.pin();
-        // A piece that begins before the range and reaches into it: keep its head, and its tail if it reaches beyond.
-        if let Some((&start, content)) = self.map.range_mut(..range.start).next_back()
-            && start + content.len() > range.start
-        {
-            let rest = content.split_off((range.start - start) as usize);
-            self.cut_out(range.start, rest, range.end);
-        }
-        let inside: Vec<_> = self.map.extract_if(range.clone(), |_, _| true).collect();
-        for (start, content) in inside {
-            self.cut_out(start, content, range.end);
-        }
+        self.take(range);
     }
 
-    /// `content` was taken from `start`: what lies before `end` is gone, the rest is put back.
-    fn cut_out(&mut self, start: u64, mut content: Content, end: u64) {
-        if start + content.len() > end {
-            let tail = content.split_off((end - start) as usize);
-            self.map.insert(end, tail);
+    /// Takes out what is in `range`.
+    fn take(&mut self, range: Range<u64>) -> Vec<Piece> {
+        if range.is_empty() {
+            return Vec::new();
         }
-        self.bytes -= content.len();
-        self.memory -= content.memory();
-        let Content::Frozen { held, sent } = &content else {
+        self.tail.pin();
+        for edge in [range.end, range.start] {
+            if let Some((&start, piece)) = self.map.range_mut(..edge).next_back()
+                && start + piece.len() > edge
+            {
+                let rest = piece.split_off((edge - start) as usize);
+                self.map.insert(edge, rest);
+            }
+        }
+        let inside = self.map.extract_if(range, |_, _| true);
+        let taken: Vec<Piece> = inside.map(|(_, piece)| piece).collect();
+        for piece in &taken {
+            self.account_for_taken(piece);
+        }
+        taken
+    }
+
+    /// Puts `piece` at `offset`, over whatever is there.
+    fn put(&mut self, offset: u64, piece: Piece) {
+        self.cut(offset..offset + piece.len());
+        self.bytes += piece.len();
+        self.memory += piece.memory();
+        self.map.insert(offset, piece);
+    }
+
+    fn account_for_taken(&mut self, piece: &Piece) {
+        self.bytes -= piece.len();
+        self.memory -= piece.memory();
+        let Content::Frozen { held, sent } = &piece.content else {
             return;
         };
         self.overwrites += 1;
@@ -503,24 +455,18 @@ impl Pieces {
 
     /// Takes bytes of a record, over whatever is there.
     pub fn put_staged(&mut self, offset: u64, at: StagedAt, length: u64) {
-        self.cut(offset..offset + length);
-        self.bytes += length;
         let held = Held {
             bytes: None,
             length: length as usize,
             staged: Some(at),
         };
-        self.map
-            .insert(offset, Content::Frozen { held, sent: None });
+        self.put(offset, Piece::frozen(None, offset, held));
     }
 
     /// From now on nothing is written into what is here.
     pub fn freeze_open(&mut self) {
-        for content in self.map.values_mut() {
-            if let Content::Open(open) = content {
-                let held = Bytes::from(std::mem::take(open)).into();
-                *content = Content::Frozen { held, sent: None };
-            }
+        for piece in self.map.values_mut().filter(|piece| piece.is_open()) {
+            piece.freeze(None);
         }
     }
 
@@ -529,8 +475,8 @@ impl Pieces {
     pub fn assign(&mut self, record: &Arc<StagedRecord>, bytes_max: u64) -> Vec<(u64, Bytes)> {
         let mut assigned = Vec::new();
         let mut total = 0;
-        for (&offset, content) in &mut self.map {
-            let Content::Frozen { held, .. } = content else {
+        for (&offset, piece) in &mut self.map {
+            let Content::Frozen { held, .. } = &mut piece.content else {
                 continue;
             };
             let (Some(bytes), None) = (&held.bytes, &held.staged) else {
@@ -553,13 +499,13 @@ impl Pieces {
     pub fn has_unassigned(&self) -> bool {
         self.map
             .values()
-            .any(|content| matches!(content, Content::Frozen { held, .. } if held.staged.is_none()))
+            .any(|it| matches!(&it.content, Content::Frozen { held, .. } if held.staged.is_none()))
     }
 
     /// `record` could not be written: what was to be in it is in none.
     pub fn unassign(&mut self, record: &Arc<StagedRecord>) {
-        for content in self.map.values_mut() {
-            if let Content::Frozen { held, .. } = content {
+        for piece in self.map.values_mut() {
+            if let Content::Frozen { held, .. } = &mut piece.content {
                 held.staged.take_if(|at| Arc::ptr_eq(&at.record, record));
             }
         }
@@ -569,32 +515,15 @@ impl Pieces {
     /// Leaves to the records what is in them. Returns how many bytes of memory that gave back.
     pub fn release(&mut self) -> u64 {
         let before = self.memory;
-        for content in self.map.values_mut() {
-            if let Content::Frozen { held, .. } = content {
-                let memory = held.memory();
-                held.release();
-                self.memory -= memory - held.memory();
-            }
+        for piece in self.map.values_mut() {
+            self.memory -= piece.memory();
+            piece.release();
+            self.memory += piece.memory();
         }
         before - self.memory
     }
 
-    /// The bytes in `range` that are not staged, with their offsets.
-    pub(super) fn unstaged(&self, range: Range<u64>) -> impl Iterator<Item = (u64, &[u8])> {
-        reaching(&self.map, range.clone()).filter_map(move |(&start, content)| {
-            let (from, to) = (range.start.max(start), range.end.min(start + content.len()));
-            let bytes = content.unsafe_bytes().filter(|_| from < to)?;
-            Some((from, &bytes[(from - start) as usize..(to - start) as usize]))
-        })
-    }
-
-    /// Whether any byte of `range` is buffered.
-    pub(super) fn overlaps(&self, range: Range<u64>) -> bool {
-        let last = self.map.range(..range.end).next_back();
-        last.is_some_and(|(start, content)| start + content.len() > range.start)
-    }
-
-    /// Something would not survive a crash.
+    /// Something would not survive the end of the mount.
     pub fn has_unsafe(&self) -> bool {
         self.map.values().any(|content| !content.is_safe())
     }
@@ -632,8 +561,8 @@ impl Pieces {
                 continue;
             }
             let part = (from - start) as usize..(to - start) as usize;
-            match content {
-                Content::Open(bytes) => see(from, Seen::Bytes(&bytes[part])),
+            match &content.content {
+                Content::Open(run) => see(from, Seen::Bytes(&run.bytes()[part])),
                 Content::Frozen { held, .. } => match held.bytes() {
                     Some(bytes) => see(from, Seen::Bytes(&bytes[part])),
                     None => see(from, Seen::Staged(held.slice(part).lend())),
@@ -655,17 +584,14 @@ impl Pieces {
         let mut batches: Vec<(u64, Vec<Frame>)> = Vec::new();
         let mut room = 0;
         let mut splits = Vec::new();
-        for (&start, content) in &mut self.map {
-            let mut left = match content {
-                Content::Open(open) if full_only && (open.len() as u64) < batch_bytes_max => {
-                    continue;
-                }
-                Content::Open(open) => Held::from(Bytes::from(std::mem::take(open))),
-                Content::Frozen { held, sent: None } => held.clone(),
-                Content::Frozen { .. } => continue,
-            };
+        for (&start, mut piece) in &mut self.map {
+            let may_grow = full_only && piece.is_open() && piece.len() < batch_bytes_max;
+            if may_grow || piece.batch().is_some() {
+                continue;
+            }
+            piece.freeze(None);
             let mut at = start;
-            while !left.is_empty() {
+            loop {
                 let ends_here = |frame: &Frame| frame.offset + frame.length == at;
                 let continues = |frames: &[Frame]| frames.last().is_some_and(ends_here);
                 let full = batches
@@ -675,8 +601,8 @@ impl Pieces {
                     batches.push((next_batch(), Vec::new()));
                     room = batch_bytes_max;
                 }
-                let held = left.split_to(left.len().min(room as usize));
-                let length = held.len() as u64;
+                let rest = (piece.len() > room).then(|| piece.split_off(room as usize));
+                let length = piece.len();
                 room -= length;
                 let (batch, frames) = batches.last_mut().expect("one was pushed above");
                 if !continues(frames) {
@@ -694,13 +620,10 @@ impl Pieces {
                     frame_offset: frame.length as u32,
                 });
                 frame.length += length;
-                frame.pieces.push(held.clone());
-                let part = Content::Frozen { held, sent };
-                match at == start {
-                    true => *content = part,
-                    false => splits.push((at, part)),
-                }
+                frame.pieces.push(piece.freeze(sent));
                 at += length;
+                let Some(rest) = rest else { break };
+                piece = &mut splits.push_mut((at, rest)).1;
             }
         }
         self.map.extend(splits);
@@ -735,8 +658,8 @@ impl Pieces {
         let records = records.collect();
         self.hide(records);
         self.passing.retain(|batch, _| !has_failed(*batch));
-        for content in self.map.values_mut() {
-            if let Content::Frozen { sent, .. } = content {
+        for piece in self.map.values_mut() {
+            if let Content::Frozen { sent, .. } = &mut piece.content {
                 sent.take_if(|sent| has_failed(sent.batch));
             }
         }
@@ -745,14 +668,32 @@ impl Pieces {
     /// These pieces of `batch` are committed: whatever of them was not overwritten since leaves the buffer. True when bytes of
     /// them were in no record: records that are older do not show what is committed.
     pub fn commit(&mut self, batch: u64, pieces: &[SentPiece]) -> bool {
+        self.commit_over(batch, pieces, false)
+    }
+
+    /// Like [`Self::commit`]. If the file `has_records`, the next worker learns that those are
+    /// outdated where they lack the committed bytes.
+    pub(crate) fn commit_over(
+        &mut self,
+        batch: u64,
+        pieces: &[SentPiece],
+        has_records: bool,
+    ) -> bool {
         let passing = self.passing.get(&batch);
         let mut beside = passing.is_some_and(|passing| passing.bare);
-        let is_of_batch = |_: &u64, content: &mut Content| content.batch() == Some(batch);
-        for piece in pieces {
-            for (_, content) in self.map.extract_if(piece.offset..piece.end(), is_of_batch) {
-                self.bytes -= content.len();
-                self.memory -= content.memory();
-                beside |= !content.is_safe();
+        let is_of_batch = |_: &u64, piece: &mut Piece| piece.batch() == Some(batch);
+        for sent in pieces {
+            for (offset, piece) in self.map.extract_if(sent.offset..sent.end(), is_of_batch) {
+                self.bytes -= piece.len();
+                self.memory -= piece.memory();
+                beside |= !piece.is_safe();
+                if let Some(record) = self
+                    .record
+                    .as_mut()
+                    .filter(|_| has_records && !piece.is_safe())
+                {
+                    record.enter_committed(offset..offset + piece.len());
+                }
             }
         }
         beside
@@ -770,6 +711,9 @@ impl Pieces {
 
     /// Forgets everything; the data is lost.
     pub fn clear(&mut self) {
+        if let Some(record) = self.record.as_mut().filter(|_| !self.map.is_empty()) {
+            record.withdraw();
+        }
         self.map.clear();
         self.hidden.clear();
         self.passing.clear();

@@ -9,6 +9,7 @@ use tokio::time::timeout_at;
 
 use super::dentries::{Dentries, Name};
 use super::pins::Pins;
+use super::removed::RemovedFiles;
 
 /// How long a lookup waits for the drop of its name's former entry. It is usually a revalidation,
 /// but may hold the lock that the drop needs.
@@ -20,6 +21,7 @@ pub(crate) struct SharedDentries {
     dentries: Mutex<Dentries>,
     pub(super) notified: Notify,
     pub(crate) pins: Pins,
+    pub(crate) removed: RemovedFiles,
 }
 
 impl SharedDentries {

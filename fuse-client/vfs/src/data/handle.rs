@@ -1,7 +1,7 @@
 //! An open file.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use blockstore::{ReadAhead, StoreError};
 use parking_lot::Mutex;
@@ -9,6 +9,9 @@ use parking_lot::Mutex;
 use crate::errno::Errno;
 use crate::inode::Inode;
 use crate::journal::{Kind, Mark};
+
+/// No user has this ID.
+pub(crate) const NO_UPDATER: u32 = u32::MAX;
 
 /// An open file.
 #[derive(Debug)]
@@ -19,6 +22,8 @@ pub struct FileHandle {
     pub read_ahead: Mutex<ReadAhead>,
     /// It was opened for writing.
     pub(crate) is_writable: bool,
+    /// The user who opened it with O_RDWR, or [`NO_UPDATER`]. After a crash, that is not known.
+    pub(crate) updater: OnceLock<u32>,
     /// A write through it has asked for O_SYNC or O_DSYNC.
     #[doc(hidden)]
     pub syncs_writes: AtomicBool,

@@ -6,7 +6,7 @@
 //! - [`segment_ids`]: names for new segments
 //! - [`upload`]: bytes into the bucket; [`pack`]: small ones of all files together
 //! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
-//! - `closed`: takes over the closed data of a crashed worker
+//! - `inherited`: takes over the write buffer of a crashed worker
 //! - [`stored`]: segments that no commit has named yet
 //! - [`inline`]: which data is committed in the metadata; `mover`: moves it to the bucket later
 //! - `promise`: acknowledges dirty data before its commit; `queued`: commits it in a batch
@@ -18,12 +18,11 @@
 
 pub(crate) mod at_end;
 pub(crate) mod backlog;
-pub(crate) mod closed;
 pub mod conflict;
 pub(crate) mod dirty;
-mod duplicates;
 pub mod flush;
 pub mod flusher;
+pub(crate) mod inherited;
 pub mod inline;
 pub(crate) mod loss;
 pub(crate) mod mover;

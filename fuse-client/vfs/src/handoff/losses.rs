@@ -3,7 +3,7 @@
 use super::snapshot::{Lost, SavedInode, SavedLoss, Snapshot, Uncreated, Unreported};
 use crate::cause::Cause;
 use crate::errno::Errno;
-use crate::ledger::{Flag, Ledger, Loss, LostName};
+use crate::ledger::{Flag, Ledger, Loss};
 
 /// Releases without a ledger list a file whose next write fails as a name with this hash.
 const WHOLE_FILE: u64 = 0;
@@ -51,10 +51,6 @@ impl Snapshot {
                 errno: Errno::IO.number(),
             }));
         }
-        if loss.has(Flag::Write) {
-            let hash = WHOLE_FILE;
-            self.gaps.push(LostName { ino, hash });
-        }
         self.affected.extend(loss.has(Flag::Unmount).then_some(ino));
     }
 
@@ -72,37 +68,8 @@ impl Snapshot {
         for saved in &self.uncreated {
             ledger.not_created(saved.ino, (saved.parent, saved.name.clone()));
         }
-        self.record_crashed_data(ledger);
-    }
-
-    /// This waits until now because the journal does not say which handles have locks.
-    fn record_crashed_data(&self, ledger: &Ledger) {
         for &ino in &self.unsynced {
-            let mut loss = Loss::of_crashed_data();
-            for file in self
-                .files
-                .iter()
-                .filter(|it| it.ino == ino && it.is_writable)
-            {
-                loss = loss.with(&[Flag::WasOpen]);
-                if !file.fcntl_owners.is_empty() {
-                    loss = loss.with(&[Flag::WasLocked]);
-                }
-            }
-            let mut open = self.files.iter().filter(|it| it.ino == ino);
-            if open.any(|it| !it.flock_owners.is_empty()) {
-                loss = loss.with(&[Flag::IsLockFile]);
-            }
-            ledger.record(ino, loss);
-        }
-        if !self.unsynced.is_empty() {
-            // A file that counts as open may be closed, because the kernel releases it later.
-            for lock in &self.crashed_locks {
-                ledger.record(
-                    lock.ino,
-                    Loss::new(Cause::Crash, Errno::IO, &[Flag::Unlock]),
-                );
-            }
+            ledger.record(ino, Loss::of_crashed_data());
         }
     }
 
@@ -116,26 +83,10 @@ impl Snapshot {
             record(ino, 0, &[Flag::Unmount]);
         }
         for gap in self.gaps.iter().filter(|gap| gap.hash == WHOLE_FILE) {
-            record(gap.ino, 0, &[Flag::Write, Flag::Unmount]);
+            record(gap.ino, 0, &[Flag::Use, Flag::Unmount]);
         }
         for file in self.files.iter().filter(|file| file.is_unsyncable) {
             record(file.ino, 0, &[Flag::Fsync]);
-        }
-        for saved in &self.unreported {
-            let Some(lost) = saved.lost else { continue };
-            let (Lost::Operation(ino) | Lost::Data(ino) | Lost::InCrash(ino)) = lost;
-            let flags: &[Flag] = match (saved.observer, lost) {
-                (FSYNC, Lost::Operation(_)) => &[Flag::Flush],
-                (FSYNC, _) => &[Flag::FsyncParent],
-                (RENAME, Lost::InCrash(_)) if ledger.has(ino, Flag::Write) => {
-                    &[Flag::Read, Flag::Publish]
-                }
-                // A program has been told, and has continued the file since.
-                (RENAME, Lost::InCrash(_)) => &[],
-                (RENAME, _) => &[Flag::RenameTree],
-                _ => &[Flag::Syncfs],
-            };
-            record(ino, saved.errno, flags);
         }
         for saved in self.inodes.iter().filter(|saved| saved.lost != 0) {
             if saved.is_superseded {
@@ -144,12 +95,28 @@ impl Snapshot {
                 record(saved.ino, saved.lost, &[Flag::Use]);
             }
         }
+        for saved in &self.unreported {
+            let Some(lost) = saved.lost else { continue };
+            let (Lost::Operation(ino) | Lost::Data(ino) | Lost::InCrash(ino)) = lost;
+            let flags: &[Flag] = match (saved.observer, lost) {
+                (FSYNC, Lost::Operation(_)) => &[Flag::Flush],
+                (FSYNC, _) => &[Flag::FsyncParent],
+                (RENAME, Lost::InCrash(_)) if ledger.has(ino, Flag::Use) => &[Flag::Publish],
+                // A program has been told, and has continued the file since.
+                (RENAME, Lost::InCrash(_)) => &[],
+                (RENAME, _) => &[Flag::RenameTree],
+                _ => &[Flag::Syncfs],
+            };
+            let rejection = ledger.get(ino).and_then(Loss::rejection);
+            record(ino, rejection.map_or(saved.errno, Errno::number), flags);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ledger::LostName;
 
     #[test]
     fn the_source_of_a_copy_that_is_lost_before_or_after_a_hand_off_stays_protected() {
@@ -184,7 +151,7 @@ mod tests {
 
         snapshot.losses.clear();
         snapshot.restore_ledger(&third);
-        for flag in [Flag::Read, Flag::Publish, Flag::Write, Flag::Unmount] {
+        for flag in [Flag::Use, Flag::Publish, Flag::Unmount] {
             assert!(third.has(7, flag), "{flag:?}");
         }
         assert_eq!(third.reopened(8), Some(Errno::STALE));

@@ -1,6 +1,6 @@
-//! Takes over the deferred operations and the closed data of a crashed worker.
+//! Takes over the deferred operations and the write buffer of a crashed worker.
 //!
-//! A new worker first only copies them into its own records. It commits nothing before the keeper
+//! A new worker first only enters them into its own records. It commits nothing before the keeper
 //! has those, so a crash during the recovery is like any other.
 
 use std::fs::File;
@@ -23,7 +23,7 @@ use crate::ledger::LostName;
 const CORE_LEVEL_MOUNTS: u32 = 11;
 
 impl Snapshot {
-    /// Like [`Snapshot::after_crash`], but the `operations` and the closed data that `coherence`
+    /// Like [`Snapshot::after_crash`], but the `operations` and the write buffer that `coherence`
     /// has inherited do not count as lost. A [`Recovery`] must follow. Sessions that are made from
     /// `template` act as the crashed worker's mount from now on.
     ///
@@ -35,7 +35,7 @@ impl Snapshot {
         template: &Session,
     ) -> io::Result<Self> {
         let mut facts = journal::read(journal)?;
-        facts.retain(|fact| fact.kind != Kind::Data || !coherence.is_recoverable(fact.ino));
+        facts.retain(|fact| fact.kind != Kind::Data || !coherence.has_recovered_buffer());
         let backlog = operations.map(|file| {
             let backlog = Backlog::read(file)?;
             template.act_as(MountId(backlog.mount));
@@ -108,7 +108,7 @@ impl Recovery {
         })
     }
 
-    /// Commits the operations, and then takes over the closed data and the `staged` records, whose
+    /// Commits the operations, and then takes over the write buffer and the `staged` records, whose
     /// files they may create. The ledger gets whatever the cluster rejects.
     ///
     /// Errors: the cluster does not respond, or the session has ended. The next worker continues.

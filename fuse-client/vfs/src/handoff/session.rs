@@ -12,6 +12,8 @@ use meta_client::{Recorder, Session, SessionState};
 use prost::Message;
 
 use super::{Slot, Slots, Snapshot};
+use crate::buffer::fence::Fence;
+use crate::coherence::Coherence;
 use crate::journal::{self, Kind};
 
 /// The content of a slot. One of the fields is set. The counter is the last sequence.
@@ -114,7 +116,7 @@ impl Snapshot {
     /// Errors: the records cannot be trusted, or the leader is unreachable.
     pub async fn continue_session(
         &mut self,
-        template: &Session,
+        (template, coherence): (&Session, &Coherence),
         records: File,
         generation: u64,
     ) -> io::Result<Option<Session>> {
@@ -148,16 +150,13 @@ impl Snapshot {
         locks.retain(|lock| owned.contains(&(lock.ino, lock.owner, lock.flock)));
         // A later lock replaces an earlier one where they overlap.
         locks.sort_by_key(|lock| lock.kind() == v1::LockKind::Write);
-        let exclusive = locks.iter().filter(|it| it.kind() == v1::LockKind::Write);
-        let exclusive: Vec<_> = exclusive.copied().collect();
+        let has_write_lock = locks.iter().any(|it| it.kind() == v1::LockKind::Write);
         let opens = self.opens();
         let resumed = template
             .recover(&identity, last_sequence, locks, &opens, generation)
             .await;
         let Some(session) = resumed.map_err(io::Error::other)? else {
-            if !exclusive.is_empty() {
-                self.break_writers();
-            }
+            self.lost_no_write_lock = !has_write_lock;
             return Ok(None);
         };
         let record_sequence = move |last| {
@@ -166,21 +165,25 @@ impl Snapshot {
         let fenced = session.fence_predecessor(Box::new(record_sequence)).await;
         fenced.map_err(io::Error::other)?;
         self.has_reservations = true;
-        self.crashed_locks = exclusive;
+        coherence.continue_inherited(&session);
         Ok(Some(session))
     }
 
-    /// Makes every handle of a locked file fail, because the locks have ended with their session.
-    /// A process's fcntl locks cover all of its descriptors.
+    /// Applies the [`Fence`] to the handles and to the data that `coherence` has inherited, because
+    /// the locks have ended with their session.
     ///
     /// Errors: the journal cannot be trusted.
-    pub fn lose_locks(&mut self, journal: &File) -> io::Result<()> {
+    pub fn lose_locks(&mut self, journal: &File, coherence: &Coherence) -> io::Result<()> {
         let mut facts = journal::read(journal)?;
         facts.retain(|fact| fact.kind == Kind::Locked);
-        let locked: HashSet<u64> = facts.iter().map(|fact| fact.ino).collect();
+        let fence = Fence {
+            locked: facts.iter().map(|fact| fact.ino).collect(),
+            had_write_lock: !facts.is_empty() && !self.lost_no_write_lock,
+        };
         for file in &mut self.files {
-            file.is_broken |= locked.contains(&file.ino);
+            file.is_broken |= fence.stops(file.ino, file.is_writable);
         }
+        coherence.fence_inherited(&fence);
         Ok(())
     }
 }

@@ -41,12 +41,10 @@ pub struct Snapshot {
     /// The ledger. `unreported`, `affected` and the errors in `inodes` repeat it for earlier releases.
     #[prost(message, repeated, tag = "16")]
     pub(crate) losses: Vec<SavedLoss>,
-    /// The files that had unsynced data in the crash that has just happened.
+    /// The files whose buffered data the crash that has just happened has lost.
     #[prost(uint64, repeated, tag = "17")]
     pub(crate) unsynced: Vec<u64>,
-    /// The write locks that were held during a crash.
-    #[prost(message, repeated, tag = "18")]
-    pub(crate) crashed_locks: Vec<v1::Lock>,
+    // Earlier releases use tag 18.
     /// A crash has just happened, and a [`super::Recovery`] follows.
     #[prost(bool, tag = "19")]
     pub(crate) needs_recovery: bool,
@@ -56,6 +54,9 @@ pub struct Snapshot {
     /// The files that stay open until it has taken over their data.
     #[prost(uint64, repeated, tag = "21")]
     pub(crate) kept_open: Vec<u64>,
+    /// The crashed worker's records show that its session has ended without a write lock.
+    #[prost(bool, tag = "22")]
+    pub(crate) lost_no_write_lock: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -80,6 +81,9 @@ pub(crate) struct OpenFile {
     pub(crate) flock_owners: Vec<u64>,
     #[prost(bool, tag = "9")]
     pub(crate) was_locked_exclusively: bool,
+    /// See [`crate::data::handle::FileHandle::updater`].
+    #[prost(uint32, optional, tag = "10")]
+    pub(crate) updater: Option<u32>,
 }
 
 /// An inode that is open, or whose data was lost.

@@ -6,6 +6,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
 use super::Kernel;
+use crate::cancel;
 use crate::data::handle::FileHandle;
 use crate::errno::FsResult;
 use crate::inode::Inode;
@@ -17,8 +18,8 @@ impl Kernel {
         }
         let flushes = self.close_flushes(file);
         let is_stored = {
-            let state = file.inode.lock();
-            file.inode.promise.lock().has_seen_close |=
+            let mut state = file.inode.lock();
+            state.pieces.notes.has_seen_close |=
                 file.is_writable && self.cx.session.load().lease_valid();
             if !flushes && state.lost().is_none() {
                 return Ok(());
@@ -28,7 +29,15 @@ impl Kernel {
         if is_stored && self.cx.options.defer_close || self.close_early(file).await {
             return Ok(());
         }
-        self.sync(file).await
+        let mut sync = std::pin::pin!(self.sync(file));
+        if let Ok(synced) = cancel::point(&mut sync).await {
+            return synced;
+        }
+        // The close completes in the background, however long that takes.
+        if file.is_writable {
+            file.inode.lock().writer_gave_up();
+        }
+        sync.await
     }
 
     /// A reader does not wait for another program's data, unless its close can end a lock.

@@ -19,7 +19,6 @@ use crate::data::handle::FileHandle;
 use crate::data::write::at_end;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
-use crate::ledger::Flag;
 use crate::types::Caller;
 
 /// Extents per request when a seek walks through them.
@@ -101,10 +100,6 @@ impl Kernel {
         let (inode, budget) = (&file.inode, &self.cx.coherence.budget);
         let length = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         self.cx.writable()?;
-        // Nobody would get the error for a mapped page.
-        if how.uid.is_some() {
-            self.data.acknowledge(inode, &[Flag::Write])?;
-        }
         let (first, moved) = {
             let mut state = inode.lock();
             if let Some(error) = state.lost().or(file.lost_lock()) {
@@ -150,6 +145,9 @@ impl Kernel {
                 return Ok(None);
             }
             inode.mark_unsynced(&self.journal);
+            if let Some(buffer) = self.cx.coherence.inodes.shared.get() {
+                state.pieces.share_in(buffer);
+            }
             let first = state.pieces.is_empty();
             let segment_bytes = self.cx.options.segment_bytes;
             let filled = if how.append {
@@ -164,7 +162,9 @@ impl Kernel {
             }
             if first {
                 state.begin_writing(self.cx.session.load().seen());
+                state.pieces.notes.stamp = self.cx.stamp();
             }
+            state.pieces.notes.is_tentative = is_through;
             if filled as u64 >= segment_bytes {
                 self.data.seal(inode, &mut state, true);
             }
@@ -303,7 +303,6 @@ impl Kernel {
     ) -> FsResult<()> {
         self.cx.writable()?;
         let inode = &file.inode;
-        self.data.acknowledge(inode, &[Flag::Write])?;
         let changing = inode.changing.lock().await;
         let _staging = inode.staging.lock().await;
         self.data.flush_locked(inode).await?;
@@ -357,7 +356,6 @@ impl Kernel {
         if length.min(left.saturating_sub(source_offset)) < SHARED_MIN {
             return Err(Errno::NOTSUP);
         }
-        self.data.acknowledge(target, &[Flag::Write])?;
         // The answer has 32 bits, and whole pages keep the kernel's copies aligned.
         let length = length.min(u64::from(u32::MAX) & !0xfff);
         let same = source.ino == target.ino;

@@ -1,7 +1,7 @@
 //! Open files: open, create, release.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use blockstore::{ReadAhead, ReadAheadOptions};
 use futures::future::BoxFuture;
@@ -17,7 +17,7 @@ use crate::errno::{Errno, FsResult};
 use crate::handoff::OpenFile;
 use crate::inode::{Content, Inode, Trouble};
 use crate::journal::Kind;
-use crate::ledger::{Created, Flag};
+use crate::ledger::Created;
 use crate::names::attr::OnLoss;
 use crate::types::NewNode;
 use crate::types::{AttrChange, SetTime};
@@ -86,6 +86,7 @@ impl Kernel {
             inode,
             read_ahead: Mutex::new(ReadAhead::new(options)),
             is_writable: file.is_writable,
+            updater: file.updater.map_or_else(OnceLock::new, OnceLock::from),
             syncs_writes: AtomicBool::new(file.syncs_writes),
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(file.is_broken),
@@ -101,6 +102,7 @@ impl Kernel {
             handle: file.number,
             ino: file.inode.ino,
             is_writable: file.is_writable,
+            updater: file.updater.get().copied(),
             syncs_writes: file.syncs_writes.load(Ordering::Relaxed),
             is_broken: file.lost_lock().is_some(),
             ..self.locks.save(file.number)
@@ -120,6 +122,15 @@ impl Kernel {
         if self.cx.session().has_locks(Ino(file.ino)) {
             self.locked_ranges.inherited(file.ino);
             self.note_locked(file.ino);
+        }
+    }
+
+    /// Makes the handles that can write to the file fail until they are closed.
+    pub(crate) fn stop_writers(&self, ino: u64) {
+        for file in self.files.all() {
+            if file.is_writable && file.inode.ino == ino {
+                file.lose_lock();
+            }
         }
     }
 
@@ -275,10 +286,6 @@ impl Kernel {
         if let Some(lost) = trouble.and_then(Trouble::lost) {
             return Err(lost);
         }
-        let ledger = &self.cx.coherence.ledger;
-        if !how.write && !how.truncate && !ledger.has(ino, Flag::IsLockFile) {
-            ledger.check(ino, Flag::Read)?;
-        }
         if trouble.is_some() {
             // Whoever opens the file must not believe in data that could not be stored.
             self.data.flush(inode).await?;
@@ -296,7 +303,7 @@ impl Kernel {
         };
         if how.write {
             self.note_links(inode, &attr);
-            ledger.continued(ino);
+            self.cx.coherence.ledger.continued(ino);
         }
         let mut data_seq = attr.data_seq;
         if how.truncate {
@@ -432,10 +439,8 @@ impl Kernel {
         // A close has just reported rejected data, and the flusher tries again.
         let unsafe_data = {
             let mut state = inode.lock();
-            // Its writer has given up, so another host may repeat the job. A retry must not
-            // overwrite that result. Appends move to the end instead.
-            if file.is_writable && state.failure().is_some() && !state.pieces.tail.is_floating() {
-                state.let_others_in();
+            if file.is_writable && state.failure().is_some() {
+                state.writer_gave_up();
             }
             !state.pieces.is_empty() && !inode.is_rejected(&state)
         };

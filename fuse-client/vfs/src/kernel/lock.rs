@@ -414,15 +414,7 @@ impl Kernel {
         };
         self.outbox.settled(&[ino]).await?;
         if self.locks.are_held(ino, lock.owner, lock.flock) {
-            let ends = |it: &v1::Lock| {
-                (it.owner, it.flock) == (lock.owner, lock.flock)
-                    && it.start <= lock.end
-                    && lock.start <= it.end
-            };
-            let lost = self
-                .crashed_locks
-                .report(ino, &self.cx.coherence.ledger, ends);
-            synced = synced.and(self.store_closed(ino).await).and(lost);
+            synced = synced.and(self.store_closed(ino).await);
         }
         self.locked_ranges.set(ino, &lock);
         if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
@@ -486,20 +478,7 @@ impl Kernel {
     ) -> FsResult<()> {
         // Also for locks of the file: they may end with this close, and the kernel does not wait for that.
         let stored = match self.locks.may_end((handle, ino), process) {
-            true => {
-                let file = self.locks.save(handle);
-                let ends = |it: &v1::Lock| {
-                    if it.flock {
-                        file.flock_owners.contains(&it.owner)
-                    } else {
-                        it.owner == process || file.fcntl_owners.contains(&it.owner)
-                    }
-                };
-                let lost = self
-                    .crashed_locks
-                    .report(ino, &self.cx.coherence.ledger, ends);
-                self.store_closed(ino).await.and(lost)
-            }
+            true => self.store_closed(ino).await,
             false => Ok(()),
         };
         let released = self.release_locks(ino, process, false).await;

@@ -137,6 +137,8 @@ impl Refresher {
                 }
             }
         });
+        let sweeper = super::bind_mounts::run_sweeper(self.cx.coherence.clone());
+        self.cx.spawn_until_stop(sweeper);
     }
 
     pub(super) fn is_mounted(&self) -> bool {

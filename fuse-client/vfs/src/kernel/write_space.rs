@@ -111,7 +111,9 @@ impl Kernel {
             state.pieces.clear();
             state.batches.clear();
             (state.mtime, state.retry, *written) = (None, None, None);
-            drop(state);
+        }
+        drop(state);
+        if flushed.is_err() {
             self.cx.coherence.tell_pages(inode.ino);
         }
         flushed

@@ -3,22 +3,17 @@
 use crate::cause::Cause;
 use crate::errno::Errno;
 
-/// A call that has yet to report a loss, or a circumstance of the loss. The journal and the
-/// snapshot store these numbers.
+/// A call that reports a loss. The journal and the snapshot store these numbers. Earlier releases
+/// have used the missing ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flag {
-    /// Every use of the file fails, except an open with O_TRUNC.
+    /// The file has lost data. Every use of it fails, except an open with O_TRUNC.
     Use = 0,
     /// The same, until the file is opened again after its last close.
     UseUntilReopened = 1,
-    /// Reads fail, and so does an open for reading only.
-    Read = 2,
     /// `rename` and `link` of the file fail, and `rename` of a directory above it.
     Publish = 3,
-    /// The next write or `fsync` fails, so that no program continues after a gap.
-    Write = 4,
-    /// The next `fsync` fails even after a write has. PostgreSQL syncs in another process than the
-    /// one that wrote, and starts its recovery only for an error of `fsync`.
+    /// The next `fsync` fails.
     Fsync = 5,
     /// The next `fsync` fails, or a `close` or unlock that flushes.
     Flush = 6,
@@ -28,8 +23,6 @@ pub(crate) enum Flag {
     Syncfs = 8,
     /// The next `rename` of this directory, or of one above this inode, fails.
     RenameTree = 9,
-    /// The next release of a write lock on this file fails.
-    Unlock = 10,
     /// This directory has lost a file, so the first removal of each possible source fails.
     RemoveSource = 11,
     /// The unmount names the inode.
@@ -38,19 +31,13 @@ pub(crate) enum Flag {
     List = 13,
     /// The inode was never created.
     Uncreated = 14,
-    /// The writer still had the file open, so its own descriptor reports the loss.
-    WasOpen = 15,
-    /// It had also locked the file, as a database does during a transaction.
-    WasLocked = 16,
-    /// It was locked with `flock`, so the next job has to open it, even if it cannot be read.
-    IsLockFile = 17,
 }
 
-/// Nothing but the file's acknowledgement, removal or replacement ends these.
-const DAMAGE: [Flag; 3] = [Flag::Read, Flag::Publish, Flag::Write];
+/// The flag with which earlier releases made reads of a damaged file fail.
+const FORMER_READ: u32 = 1 << 2;
 
-/// These make the rule more lenient, so they must be true of every loss of the inode.
-const CIRCUMSTANCES: [Flag; 3] = [Flag::WasOpen, Flag::WasLocked, Flag::IsLockFile];
+/// That flag, and theirs for writes, unlocks, and the circumstances of a crash.
+const FORMER: u32 = FORMER_READ | 1 << 4 | 1 << 10 | 0b111 << 15;
 
 /// Everything that one inode has lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +62,8 @@ impl Loss {
 
     /// The file may lack a part of its content.
     pub(crate) fn of_content(cause: Cause) -> Self {
-        Self::new(cause, Errno::IO, &DAMAGE).with(&[Flag::Unmount, Flag::List])
+        let flags = [Flag::Use, Flag::Publish, Flag::Unmount, Flag::List];
+        Self::new(cause, Errno::IO, &flags)
     }
 
     /// A deferred operation on the inode, or on a name in it, did not take effect.
@@ -89,12 +77,12 @@ impl Loss {
     pub(crate) fn of_crashed_operation() -> Self {
         Self::of_operation(Cause::Crash, Errno::IO)
             .without(&[Flag::Flush])
-            .with(&[Flag::Write, Flag::Fsync, Flag::RenameTree])
+            .with(&[Flag::Fsync, Flag::RenameTree])
     }
 
     /// A crash may have lost written data.
     pub(crate) fn of_crashed_data() -> Self {
-        Self::of_content(Cause::Crash).with(&[Flag::Fsync, Flag::FsyncParent, Flag::Syncfs])
+        Self::of_content(Cause::Crash).with(&[Flag::FsyncParent, Flag::Syncfs])
     }
 
     pub(crate) fn with(mut self, flags: &[Flag]) -> Self {
@@ -117,7 +105,7 @@ impl Loss {
     }
 
     pub(super) fn is_over(self) -> bool {
-        self.without(&CIRCUMSTANCES).flags == 0
+        self.flags == 0
     }
 
     pub(super) fn check(self, flags: &[Flag]) -> Result<(), Errno> {
@@ -129,39 +117,29 @@ impl Loss {
         }
     }
 
-    /// The error of every use of a file whose data the cluster has rejected.
+    /// The error of every use of a file that has lost data.
     pub(crate) fn rejection(self) -> Option<Errno> {
         (self.has(Flag::Use) || self.has(Flag::UseUntilReopened)).then_some(self.errno)
     }
 
     /// Both losses in one.
     pub(super) fn followed_by(self, later: Self) -> Self {
-        let mut flags = self.flags | later.flags;
-        for loss in [self, later] {
-            if loss.has(Flag::Publish) {
-                flags &= loss.flags | !bits(&CIRCUMSTANCES);
-            }
-        }
+        let flags = self.flags | later.flags;
         let is_graver = self.rejection().is_some() && later.rejection().is_none();
         let described = if is_graver { self } else { later };
         Self { flags, ..described }
     }
 
-    pub(super) fn acknowledged(self) -> Self {
-        match self.cause {
-            Cause::Crash | Cause::RejectedOperation => self.without(&DAMAGE),
-            _ => self.without(&DAMAGE).without(&[Flag::Unmount]),
+    pub(super) fn reported(self, flags: &[Flag]) -> Self {
+        if self.has(Flag::Use) {
+            return self;
         }
-    }
-
-    pub(super) fn recovered(self) -> Self {
-        let rest = self.without(&DAMAGE).without(&CIRCUMSTANCES);
-        rest.without(&[Flag::Fsync, Flag::FsyncParent, Flag::RenameTree])
+        self.without(flags)
     }
 
     /// The committed state of a fenced file is intact, so a new writer may build on it.
     pub(super) fn continued(self) -> Self {
-        if self.has(Flag::Read) || !matches!(self.cause, Cause::LockLost | Cause::Conflict) {
+        if self.has(Flag::Use) {
             return self;
         }
         self.without(&[Flag::Publish])
@@ -177,10 +155,10 @@ impl Loss {
     pub(super) fn emptied(self) -> Self {
         if self.cause == Cause::RejectedOperation || self.has(Flag::Flush) {
             // New content does not bring back a name or a mode.
-            let rest = self.without(&DAMAGE);
+            let rest = self.without(&[Flag::Publish]);
             return rest.without(&[Flag::Use, Flag::UseUntilReopened, Flag::FsyncParent]);
         }
-        self.only(&[Flag::Unlock, Flag::Uncreated])
+        self.only(&[Flag::Uncreated])
     }
 
     /// Descriptors that are still open keep reporting a rejection.
@@ -201,8 +179,9 @@ impl Loss {
     }
 
     pub(crate) fn decode(word: u64) -> Self {
+        let is_damaged = word as u32 & FORMER_READ != 0;
         Self {
-            flags: word as u32,
+            flags: word as u32 & !FORMER | u32::from(is_damaged) << Flag::Use as u32,
             cause: Cause::from_number((word >> 48) as u8),
             errno: Errno::from_number(i32::from((word >> 32) as u16)).unwrap_or(Errno::IO),
         }

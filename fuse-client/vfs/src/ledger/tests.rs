@@ -3,27 +3,26 @@
 use super::*;
 
 #[test]
-fn a_failed_write_makes_the_file_ordinary_but_does_not_hide_the_loss_from_fsync() {
-    let ledger = Ledger::default();
-    ledger.record(7, Loss::of_crashed_data());
-    assert!(ledger.has(7, Flag::Read) && ledger.has(7, Flag::Publish));
-    for flag in [Flag::Write, Flag::Fsync] {
-        assert_eq!(ledger.acknowledge(7, &[flag]), Err(Errno::IO));
-        assert_eq!(ledger.acknowledge(7, &[flag]), Ok(()));
-        assert!(!ledger.has(7, Flag::Read) && !ledger.has(7, Flag::Publish));
+fn a_file_that_lost_data_fails_until_it_is_replaced_or_cleared() {
+    for end in [Ledger::emptied, Ledger::clear] {
+        let ledger = Ledger::default();
+        ledger.record(7, Loss::of_crashed_data());
+        for _ in 0..2 {
+            assert_eq!(ledger.report(7, &[Flag::FsyncParent]), Err(Errno::IO));
+            ledger.continued(7);
+            assert_eq!(ledger.reopened(7), Some(Errno::IO));
+            assert!(ledger.has(7, Flag::Publish));
+        }
+        end(&ledger, 7);
+        assert!(ledger.is_empty());
     }
-    assert_eq!(ledger.with(Flag::List), [7]);
-    ledger.emptied(7);
-    assert!(ledger.is_empty());
 }
 
 #[test]
-fn a_loss_of_closed_data_is_not_softened_by_one_of_an_open_file() {
-    let closed = Loss::of_crashed_data();
-    let open = closed.with(&[Flag::WasOpen]);
-    assert_eq!(closed.followed_by(open), closed);
-    assert_eq!(open.followed_by(closed), closed);
-    assert_eq!(closed.acknowledged().followed_by(open), open);
+fn a_file_that_an_earlier_release_has_blocked_stays_blocked() {
+    // f34430c stores this for an open file that lost data in a crash.
+    let loss = Loss::decode(8 << 48 | 5 << 32 | 0b1011_0001_1011_1100);
+    assert_eq!(loss, Loss::of_crashed_data().with(&[Flag::Fsync]));
 }
 
 #[test]

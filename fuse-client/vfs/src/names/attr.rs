@@ -167,8 +167,12 @@ impl Names {
             }
             if change.size.is_some() {
                 // Earlier appends must not move behind the new end, even if the reply is lost.
-                inode.lock().pieces.tail.pin();
+                let mut state = inode.lock();
+                state.pieces.tail.pin();
+                state.pieces.notes.truncating_to = change.size;
             }
+            let truncating =
+                scopeguard::guard((), |()| inode.lock().pieces.notes.truncating_to = None);
             let changed = self.propose_attr(ino, &change, caller).await?;
             self.forget_opened(&changed, &change, Some(inode));
             let attr = changed.reply.attr.ok_or(Errno::IO)?;
@@ -181,6 +185,7 @@ impl Names {
                     self.cx.coherence.ledger.emptied(ino);
                 }
                 if let Some(size) = change.size {
+                    state.pieces.notes.truncating_to = None;
                     state.pieces.cut(size..u64::MAX);
                     state.batches.cut_off(size);
                     let current = self.cx.is_current(&changed);
@@ -196,7 +201,7 @@ impl Names {
                 // Before anything new is written: records of what was cut off must not outlive it.
                 self.data.storage.remove_loose_records(&mut state);
             }
-            drop(changing);
+            drop((truncating, changing));
             self.data.settle(inode);
             self.data.storage.sync_removed(ino).await?;
             changed.entry(&self.cx)

@@ -265,7 +265,8 @@ impl Names {
             directory,
         });
         let removable = self.check_removable(parent, &name);
-        let changed = self.outbox.mutate_if(caller, op, removable).await?;
+        let removal = self.outbox.mutate_if(caller, op, removable);
+        let changed = self.keeping((parent, &name), removal).await?;
         self.named(&changed, parent, &name, 0);
         if changed.reply.orphaned
             && let Some(attr) = &changed.reply.attr
@@ -351,7 +352,8 @@ impl Names {
                 }
                 self.check_complete(from).await
             };
-            let changed = self.outbox.mutate_if(caller, op, complete).await?;
+            let renaming = self.outbox.mutate_if(caller, op, complete);
+            let changed = self.keeping(to, renaming).await?;
             told();
             let reply = &changed.reply;
             let moved = reply.attr.ok_or(Errno::IO)?;

@@ -237,19 +237,14 @@ impl Names {
                 && search.place(ino).await?.is_none()
             {
                 // It is in no directory, so later calls need not ask the cluster again.
-                let flags = [
-                    Flag::FsyncParent,
-                    Flag::RenameTree,
-                    Flag::Publish,
-                    Flag::WasOpen,
-                ];
+                let flags = [Flag::FsyncParent, Flag::RenameTree, Flag::Publish];
                 self.cx.coherence.ledger.lift(ino, &flags);
             }
         }
         Ok(selected)
     }
 
-    /// Fails once if something in the scope has a loss with this flag.
+    /// Fails if something in the scope has a loss with this flag.
     pub(super) async fn report_losses(&self, scope: Scope, flag: Flag) -> FsResult<()> {
         let ledger = &self.cx.coherence.ledger;
         let lost = self.select(scope, ledger.with(flag)).await?;

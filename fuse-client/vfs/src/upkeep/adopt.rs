@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use meta_client::{ClientError, Session};
 
-use super::fence::{Fence, Progress};
 use super::{RENEW_PAUSE, Upkeep};
+use crate::buffer::fence::{Fence, Progress};
 use crate::cause::Cause;
 use crate::cause::Overtaken;
 use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
-use crate::inode::{Inode, InodeState};
+use crate::inode::InodeState;
 use crate::ledger::{Flag, Loss};
 
 impl Upkeep {
@@ -79,18 +79,21 @@ impl Upkeep {
             if !is_dirty {
                 continue;
             }
-            let progress = progress_of(&inode);
-            let mut taken = match fence.check(inode.ino, progress) {
+            let progress = inode.lock().progress();
+            let taken = match fence.check(inode.ino, progress) {
                 Err(why) if found.is_some() => Err(why),
-                _ => self.data.take_up(&inode, epoch, &found),
+                _ => match self.data.take_up_written(&inode, epoch, &found) {
+                    // The lock's next holder has taken the file over, which needs no operator.
+                    Err(Overtaken::Changed)
+                        if fence.had_write_lock && progress == Progress::Staged =>
+                    {
+                        Err(Overtaken::ChangedBeforeSync)
+                    }
+                    taken => taken,
+                },
             };
-            let is_acknowledged = progress == Progress::Staged || inode.lock().is_held_back();
-            if taken == Err(Overtaken::Changed) && !is_acknowledged {
-                let writers = files
-                    .iter()
-                    .filter(|it| it.is_writable && inode.is(&it.inode));
-                writers.for_each(|file| file.lose_lock());
-                taken = Err(Overtaken::ChangedBeforeSync);
+            if taken == Err(Overtaken::ChangedBeforeSync) {
+                self.kernel.stop_writers(inode.ino);
             }
             lost.extend(taken.err().map(|why| (inode.clone(), why)));
         }
@@ -122,7 +125,7 @@ impl Upkeep {
             let mut inos = self.deferred_files();
             inos.retain(|&ino| {
                 let inode = self.cx.coherence.inodes.get(ino);
-                inode.is_some_and(|it| fence.check(ino, progress_of(&it)).is_ok())
+                inode.is_some_and(|it| fence.check(ino, it.lock().progress()).is_ok())
             });
             self.reclaim(session, inos).await;
         }
@@ -141,16 +144,5 @@ impl Upkeep {
             }
             tokio::time::sleep(RENEW_PAUSE).await;
         }
-    }
-}
-
-fn progress_of(inode: &Inode) -> Progress {
-    let state = inode.lock();
-    if !state.records.is_empty() {
-        Progress::Staged
-    } else if state.is_held_back() || inode.promise.lock().has_seen_close {
-        Progress::Closed
-    } else {
-        Progress::Written
     }
 }

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc;
 use std::thread::{Scope, ScopedJoinHandle};
 
@@ -11,7 +11,7 @@ use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::gettid;
 
-use super::losses::{appender, losses, unsynced};
+use super::losses::{damage, damage_buffer, losses, unsynced};
 use super::survival::{defer, drop_requests};
 use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, is_locked, lock_waiter, read_at, upgrade};
 use crate::support::{Mount, Process, noise, wait_for};
@@ -53,12 +53,12 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
     theirs.lock().unwrap();
     let mut waiter = lock_waiter(&cluster, &mount.join("theirs"));
 
+    damage_buffer(&mount);
     mount.crash_worker();
 
-    // A shell ignores the error of `close`, so that must not count as the report.
+    // A shell ignores the error of `close`.
     drop(ignored);
-    let reopened = appender(&mount.join("ignored"));
-    assert_eq!(errno(reopened.sync_all()), EIO);
+    assert_eq!(errno(append(&mount.join("ignored"))), EIO);
 
     for file in [&synced, &removed] {
         posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
@@ -102,13 +102,14 @@ fn a_file_that_lost_data_is_not_silently_synced_continued_or_published() {
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
     fs::write(mount.join("good"), "old").unwrap();
     let open = unsynced(&mount, ["synced", "renamed", "log"], "old");
+    damage_buffer(&mount);
     mount.crash_worker();
+    assert_eq!(errno(open[0].sync_all()), EIO);
     drop(open);
 
-    let synced = appender(&mount.join("synced"));
-    assert_eq!(errno(synced.sync_all()), EIO);
-    assert_eq!(errno(append(&mount.join("log"))), EIO);
-    append(&mount.join("log")).unwrap();
+    for name in ["synced", "log", "log"] {
+        assert_eq!(errno(append(&mount.join(name))), EIO);
+    }
     // git falls back from one of these calls to the other.
     let (renamed, good) = (mount.join("renamed"), mount.join("good"));
     assert_eq!(errno(fs::hard_link(&renamed, mount.join("link"))), EIO);
@@ -120,26 +121,12 @@ fn a_file_that_lost_data_is_not_silently_synced_continued_or_published() {
 
     fs::write(&renamed, "new").unwrap();
     fs::rename(&renamed, &good).unwrap();
-    drop(synced);
     let unmounted = cluster.run(&["umount", mount.path.to_str().unwrap()]);
     assert!(
         unmounted.code == 1 && unmounted.err.contains("/synced"),
         "{unmounted:?}"
     );
     assert!(!unmounted.err.contains("/good"), "{unmounted:?}");
-}
-
-/// Damages the record of the deferred operations, as a stray write of the worker would.
-fn damage_operation_log(mount: &Mount) {
-    let magic = u64::from_be_bytes(*b"HELIOQ01").to_ne_bytes();
-    let is_memory = |target: PathBuf| target.to_string_lossy().starts_with("/memfd:heliofs");
-    let log = fs::read_dir(format!("/proc/{}/fd", mount.process.pid()))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| fs::read_link(path).is_ok_and(is_memory))
-        .map(|path| File::options().read(true).write(true).open(path).unwrap())
-        .find(|file| read_at(file, 0, 8).is_ok_and(|head| head == magic));
-    log.unwrap().write_all_at(&[0xff; 8], 0).unwrap();
 }
 
 #[test]
@@ -155,7 +142,7 @@ fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
         }
     }));
     drop_requests(&mut cluster, &mount);
-    damage_operation_log(&mount);
+    damage(&mount, *b"HELIOQ01");
     mount.crash_worker();
     assert!(!directory.join("log").exists());
     // The loss stays known to later workers.
@@ -166,6 +153,8 @@ fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
     append(&directory.join("unrelated")).unwrap();
     fs::write(directory.join("rewritten"), "whole").unwrap();
     assert_eq!(errno(append(&directory.join("log"))), EIO);
+    assert_eq!(errno(append(&directory.join("log"))), EIO);
+    losses(&directory.join("log"), &["--clear"]);
     append(&directory.join("log")).unwrap();
     assert_eq!(fs::read(directory.join("log")).unwrap(), b"line\n");
     fs::create_dir_all(directory.join("sub/deep")).unwrap();
@@ -239,6 +228,7 @@ fn a_read_of_data_that_a_crash_loses_does_not_return_zeros() {
     writer.write_all(&data[100_000..]).unwrap();
     let reader = File::open(&path).unwrap();
     posix_fadvise(&reader, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+    damage_buffer(&mount);
     mount.process.freeze();
     let mut found = [0; 4096];
     let read = std::thread::scope(|scope| {
@@ -300,6 +290,7 @@ fn a_file_that_is_opened_after_a_crash_has_no_zeros_in_place_of_lost_data() {
         call.starts_with(&format!("{} ", libc::SYS_write))
             .then_some(())
     });
+    damage_buffer(&mount);
     mount.crash_worker();
     // The read waits for the next worker, which has to know of the first crash.
     mount.process.freeze();
@@ -330,8 +321,9 @@ fn a_log_that_is_continued_or_replaced_after_a_crash_can_be_read_while_it_is_ope
         file.write_all(b"lost, and longer\n").unwrap();
         file
     });
+    damage_buffer(&mount);
     mount.crash_worker();
-    assert_eq!(errno(append(&mount.join("continued"))), EIO);
+    losses(&mount.join("continued"), &["--clear"]);
     append(&mount.join("continued")).unwrap();
     assert_eq!(fs::read(mount.join("continued")).unwrap(), b"kept\nline\n");
     fs::write(mount.join("replaced"), "new").unwrap();

@@ -1,13 +1,14 @@
-//! A loss in a crash is neither silent nor permanent.
+//! A file whose buffered data a crash has destroyed fails until somebody deals with it.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::path::Path;
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, upgrade};
+use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, read_at, upgrade};
 use crate::support::cluster::{HELIOFS, run};
 use crate::support::{Mount, Process, wait_for};
 
@@ -28,8 +29,25 @@ pub(super) fn losses(path: &Path, flags: &[&str]) -> Value {
         .collect()
 }
 
-/// Commits the files with `content`, and then appends to them without a sync. A crash loses that
-/// as long as they stay open.
+/// Damages the shared memory that begins with `magic`, as a stray write of the worker would.
+pub(super) fn damage(mount: &Mount, magic: [u8; 8]) {
+    let magic = u64::from_be_bytes(magic).to_ne_bytes();
+    let is_memory = |target: PathBuf| target.to_string_lossy().starts_with("/memfd:heliofs");
+    let memory = fs::read_dir(format!("/proc/{}/fd", mount.process.pid()))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| fs::read_link(path).is_ok_and(is_memory))
+        .map(|path| File::options().read(true).write(true).open(path).unwrap())
+        .find(|file| read_at(file, 0, 8).is_ok_and(|head| head == magic));
+    memory.unwrap().write_all_at(&[0xff; 8], 0).unwrap();
+}
+
+/// The next crash loses the write buffer.
+pub(super) fn damage_buffer(mount: &Mount) {
+    damage(mount, *b"HELIOD02");
+}
+
+/// Commits the files with `content`, and then appends to them without a sync.
 pub(super) fn unsynced<const N: usize>(
     mount: &Mount,
     names: [&str; N],
@@ -42,7 +60,7 @@ pub(super) fn unsynced<const N: usize>(
         file
     });
     for mut file in &files {
-        file.write_all(b"lost").unwrap();
+        file.write_all(b"more").unwrap();
     }
     files
 }
@@ -54,6 +72,7 @@ fn a_file_that_lost_data_cannot_be_read_until_the_loss_is_cleared() {
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
     fs::create_dir(mount.join("d")).unwrap();
     let open = unsynced(&mount, ["d/rows", "removed", "updated"], "");
+    damage_buffer(&mount);
     mount.crash_worker();
     drop(open);
 
@@ -66,15 +85,17 @@ fn a_file_that_lost_data_cannot_be_read_until_the_loss_is_cleared() {
     for _ in 0..2 {
         assert_eq!(errno(fs::rename(mount.join("d"), mount.join("e"))), EIO);
     }
-    // The file is empty, so the kernel sends no read.
-    let updated = File::options()
-        .read(true)
-        .write(true)
-        .open(mount.join("updated"));
-    assert_eq!(errno(updated.unwrap().read(&mut [0; 4])), EIO);
+    for _ in 0..2 {
+        let updated = File::options()
+            .read(true)
+            .write(true)
+            .open(mount.join("updated"));
+        assert_eq!(errno(updated), EIO);
+        assert_eq!(errno(File::open(mount.join("d")).unwrap().sync_all()), EIO);
+    }
     fs::remove_file(mount.join("removed")).unwrap();
 
-    let both = json!([["/d/rows", "crash", true], ["/updated", "crash", false]]);
+    let both = json!([["/d/rows", "crash", true], ["/updated", "crash", true]]);
     wait_for("the removal", SOON, || {
         (losses(&mount.path, &[]) == both).then_some(())
     });
@@ -86,128 +107,6 @@ fn a_file_that_lost_data_cannot_be_read_until_the_loss_is_cleared() {
         .run(&["losses", "/proc"])
         .failure(1, "is not in a mount");
     mount.unmount();
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn files_are_ordinary_again_once_their_programs_have_been_told() {
-    let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    let names = ["log", "table", "journal"];
-    let [_log, _table, journal] = unsynced(&mount, names, "kept");
-    mount.crash_worker();
-
-    // A service continues its log, which logrotate then renames and compresses.
-    let mut log = appender(&mount.join("log"));
-    assert_eq!(errno(log.write_all(b", more")), EIO);
-    log.write_all(b", more").unwrap();
-    fs::rename(mount.join("log"), mount.join("log.1")).unwrap();
-    assert_eq!(fs::read(mount.join("log.1")).unwrap(), b"kept, more");
-
-    // PostgreSQL syncs every file before its recovery, and only logs the errors.
-    let table = appender(&mount.join("table"));
-    assert_eq!(
-        [errno(table.sync_all()), errno(table.sync_all())],
-        [EIO, None]
-    );
-    assert_eq!(fs::read(mount.join("table")).unwrap(), b"kept");
-
-    assert_eq!(errno(fs::read(mount.join("journal"))), EIO);
-    assert_eq!(errno(journal.sync_all()), EIO);
-    assert_eq!(fs::read(mount.join("journal")).unwrap(), b"kept");
-}
-
-/// Commits a row to two databases, and leaves a transaction unfinished in each.
-const INTERRUPTED: &str = r#"
-import signal, sqlite3, sys
-databases = []
-for mode in "delete", "wal":
-    db = sqlite3.connect(f"{sys.argv[1]}/{mode}.db", isolation_level=None)
-    db.executescript(f"pragma journal_mode={mode}; create table t(x); insert into t values(1)")
-    databases.append(db)
-for db in databases:
-    db.executescript("pragma cache_size=1; begin")
-    for _ in range(20):
-        db.execute("insert into t values(randomblob(9000))")
-print("written", flush=True)
-signal.pause()
-"#;
-
-const RESTARTED: &str = r#"
-import sqlite3, sys
-for mode in "delete", "wal":
-    db = sqlite3.connect(f"{sys.argv[1]}/{mode}.db", isolation_level=None)
-    db.execute("insert into t values(2)")
-    assert db.execute("select x from t").fetchall() == [(1,), (2,)]
-    assert db.execute("pragma integrity_check").fetchone() == ("ok",)
-    db.close()
-"#;
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn sqlite_recovers_at_its_first_start_after_a_crash() {
-    let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    let (directory, log) = (mount.join("db"), cluster.directory.join("sqlite.log"));
-    fs::create_dir(&directory).unwrap();
-    let script = cluster.directory.join("interrupted.py");
-    fs::write(&script, INTERRUPTED).unwrap();
-    let mut first = Process::start("sqlite", &log, "python3".as_ref(), |command| {
-        command.args([&script, &directory]);
-    });
-    first.wait_for_line("written");
-    let unrelated = unsynced(&mount, ["db/output"], "");
-    mount.crash_worker();
-    drop(unrelated);
-    mount.crash_worker();
-    assert_eq!(errno(fs::read(directory.join("delete.db"))), EIO);
-    let joined = File::options()
-        .read(true)
-        .write(true)
-        .open(directory.join("wal.db-wal"));
-    assert_eq!(errno(joined), EIO);
-    first.kill();
-
-    fs::write(&script, RESTARTED).unwrap();
-    run(Command::new("python3").args([&script, &directory])).success();
-    assert_eq!(errno(fs::read(directory.join("output"))), EIO);
-    fs::write(directory.join("output"), "again").unwrap();
-    fs::rename(&directory, mount.join("db.old")).unwrap();
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn a_lock_holder_learns_that_a_file_which_it_wrote_under_the_lock_is_lost() {
-    let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    let lock = File::create_new(mount.join("lock")).unwrap();
-    lock.lock().unwrap();
-    let shared = File::create_new(mount.join("shared")).unwrap();
-    shared.lock().unwrap();
-    shared.lock_shared().unwrap();
-    let open = unsynced(&mount, ["balance"], "100");
-    mount.crash_worker();
-    drop(open);
-    // Nothing was lost under this write lock.
-    shared.lock().unwrap();
-    shared.unlock().unwrap();
-    assert_eq!(errno(lock.unlock()), EIO);
-    assert!(!super::is_locked(&mount.join("lock")));
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn a_lock_file_that_lost_its_content_can_be_locked_again_but_not_read() {
-    let cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    let path = mount.join("lock");
-    let mut lock = File::create_new(&path).unwrap();
-    lock.lock().unwrap();
-    lock.write_all(b"4711").unwrap();
-    mount.crash_worker();
-    drop(lock);
-    File::open(&path).unwrap().lock().unwrap();
-    assert_eq!(errno(fs::read(&path)), EIO);
 }
 
 const DIRTY_MAPPING: &str = "

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::losses::losses;
 use super::survival::assert_survived;
 use super::{VOLUME, cluster};
 use crate::support::{Mount, noise, scratch};
@@ -119,27 +118,32 @@ fn crash_among_steps(mount: &Mount, name: &str, model: &Path, random: &mut StdRn
     })
 }
 
-#[test]
-#[ignore = "needs root and FUSE"]
-fn everything_that_was_acknowledged_survives_crashes_at_random_moments() {
+fn assert_random_changes_survive(flags: &[&str]) {
     let seed = std::env::var("HELIOFS_SEED").map_or(1, |text| text.parse().unwrap());
     println!("HELIOFS_SEED={seed}");
     let mut seeds = StdRng::seed_from_u64(seed);
     let cluster = cluster();
-    let (mount, other) = (cluster.mount_deferred(VOLUME), cluster.mount(VOLUME));
+    let (mount, other) = (Mount::of(&cluster, VOLUME, flags), cluster.mount(VOLUME));
     // The keeper would give up at the fifth crash.
     for name in ["first", "second", "third", "fourth"] {
         let (model, mut random) = (scratch(), StdRng::seed_from_u64(seeds.random()));
         fs::create_dir(mount.join(name)).unwrap();
         if let Some(failed) = crash_among_steps(&mount, name, model.path(), &mut random) {
-            let writes = matches!(failed.change, Change::Replace(_) | Change::Append(_));
-            let path = format!("/{name}/{}", failed.name);
-            for loss in losses(&mount.path, &["--clear"]).as_array().unwrap() {
-                assert!(writes && loss[0] == path, "{loss} after a change of {path}");
-            }
             failed.settle(&mount.join(name), model.path());
         }
         assert_survived(&cluster, &mount, &other, name, model.path());
     }
     mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn everything_that_was_acknowledged_survives_crashes_at_random_moments() {
+    assert_random_changes_survive(&[]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn deferred_changes_survive_crashes_at_random_moments() {
+    assert_random_changes_survive(&["--deferred"]);
 }

@@ -133,6 +133,7 @@ fn a_handle_that_lost_data_keeps_its_lock_until_it_is_closed() {
     let mut file = locked_file(&mount, "file");
     fcntl(&file, FcntlArg::F_SETLK(&range(libc::F_WRLCK, 0, 0))).unwrap();
     file.write_all(b"lost").unwrap();
+    super::losses::damage_buffer(&mount);
     mount.crash_worker();
     assert_eq!(errno(file.sync_all()), Some(libc::EIO));
     let theirs = File::open(other.join("file")).unwrap();

@@ -280,7 +280,7 @@ fn operations_whose_response_a_crash_lost_take_effect_once() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_crash_loses_only_the_writes_since_the_last_close() {
+fn writes_after_a_deferred_close_survive_a_crash() {
     let (cluster, model) = (cluster(), scratch());
     let mount = Mount::deferred(&cluster, VOLUME, &UNFLUSHED);
     let other = cluster.mount(VOLUME);
@@ -292,27 +292,20 @@ fn a_crash_loses_only_the_writes_since_the_last_close() {
         fs::write(&path, noise(20_000, 1)).unwrap();
         File::options().write(true).open(path).unwrap()
     });
-    continued.write_all_at(b"lost", 20_000).unwrap();
-    overwritten.write_all_at(b"lost", 100).unwrap();
+    for (file, name, offset) in [
+        (&continued, "continued", 20_000),
+        (&overwritten, "overwritten", 100),
+    ] {
+        let modelled = File::options().write(true).open(model.path().join(name));
+        for file in [file, &modelled.unwrap()] {
+            file.write_all_at(b"more", offset).unwrap();
+        }
+    }
     mount.crash_worker();
 
     idle.sync_all().unwrap();
     for file in [continued, overwritten] {
-        assert_eq!(
-            errno(nix::unistd::close(file).map_err(Into::into)),
-            Some(libc::EIO)
-        );
-    }
-    let lost = json!([
-        ["/d/continued", "crash", true],
-        ["/d/overwritten", "crash", true]
-    ]);
-    assert_eq!(losses(&mount.path, &["--clear"]), lost);
-    // A write over closed data may survive with it.
-    let mut patched = noise(20_000, 1).to_vec();
-    patched[100..104].copy_from_slice(b"lost");
-    if fs::read(mount.join("d/overwritten")).unwrap() == patched {
-        fs::write(model.path().join("overwritten"), patched).unwrap();
+        nix::unistd::close(file).unwrap();
     }
     assert_survived(&cluster, &mount, &other, "d", model.path());
 }

@@ -3,12 +3,9 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::signal::Signal;
-use rustix::fs::copy_file_range;
 
-use super::{HELD, SOON, Writeback, content, flush_and_unmount, write_synced};
+use super::{HELD, SOON, Writeback, clear_loss, content, flush_and_unmount, write_synced};
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -28,9 +25,7 @@ fn a_damaged_record_is_put_aside_and_the_rest_is_stored() {
     fs::write(&records[1], bytes).unwrap();
     let mount = set.mount(HELD);
     assert!(fs::read(mount.join("f0")).unwrap() == content(0, 100_000));
-    let refused = fs::read(mount.join("f1")).unwrap_err();
-    assert_eq!(refused.raw_os_error(), Some(libc::EIO));
-    assert_eq!(sync(&mount.join("f1")), Err(Some(libc::EIO)));
+    clear_loss(&set, &mount.join("f1"));
     assert_eq!(fs::read(mount.join("f1")).unwrap(), b"");
     assert!(fs::read(mount.join("f2")).unwrap() == content(2, 100_000));
     assert_eq!(set.staged("conflicts").len(), 1);
@@ -79,20 +74,18 @@ fn empty_a_record(set: &Writeback) -> PathBuf {
 }
 
 fn sync(path: &Path) -> Result<(), Option<i32>> {
-    // As `sync FILE` does, which also works for a file that cannot be read.
-    let file = File::open(path).or_else(|_| File::options().write(true).open(path));
-    let synced = file.unwrap().sync_all();
+    let synced = File::open(path).and_then(|file| file.sync_all());
     synced.map_err(|error| error.raw_os_error())
 }
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_record_without_a_header_still_fails_the_next_fsync_of_its_file() {
+fn a_record_without_a_header_still_fails_its_file() {
     let set = Writeback::new("headless", &[]);
     empty_a_record(&set);
     let mount = set.mount(HELD);
     assert_eq!(sync(&mount.join("kept")), Ok(()));
-    assert_eq!(sync(&mount.join("lost")), Err(Some(libc::EIO)));
+    clear_loss(&set, &mount.join("lost"));
     assert_eq!(sync(&mount.join("lost")), Ok(()));
     flush_and_unmount(mount);
 }
@@ -109,32 +102,4 @@ fn a_record_of_an_unknown_file_fails_the_fsync_of_the_root_and_the_unmount() {
     assert!(fs::read(mount.join("kept")).unwrap() == content(1, 100_000));
     let ran = set.cluster.run(&["umount", mount.path.to_str().unwrap()]);
     assert_eq!(ran.code, 1, "{ran:?}");
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn fallocate_and_copy_file_range_do_not_continue_a_file_after_its_lost_data() {
-    let set = Writeback::new("continued", &[]);
-    let mut mount = set.mount(HELD);
-    for name in ["allocated", "copied"] {
-        write_synced(&mount.join(name), &content(1, 100_000));
-    }
-    mount.process.kill();
-    drop(mount);
-    for record in set.staged("") {
-        fs::write(record, b"").unwrap();
-    }
-    let mount = set.mount(&[]);
-    let open = |name| File::options().write(true).open(mount.join(name)).unwrap();
-
-    let allocated = open("allocated");
-    let allocate = || fallocate(&allocated, FallocateFlags::empty(), 0, 4096);
-    assert_eq!([allocate(), allocate()], [Err(Errno::EIO), Ok(())]);
-
-    // It is large enough for the copy to share its extents, instead of falling back to `write`.
-    let bytes = 8 << 20;
-    write_synced(&mount.join("source"), &content(2, bytes));
-    let (source, copied) = (File::open(mount.join("source")).unwrap(), open("copied"));
-    let copy = || copy_file_range(&source, None, &copied, None, bytes);
-    assert_eq!([copy(), copy()], [Err(rustix::io::Errno::IO), Ok(bytes)]);
 }

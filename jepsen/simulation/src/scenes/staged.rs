@@ -50,6 +50,9 @@ pub(super) async fn staged(cluster: &Arc<Cluster>, b: &Mount) -> FsResult<()> {
     a.bucket.set_down(false);
     pause(10_000..11_000).await;
     a.fs.flush_all().await;
+    if expected == Some(b"newer") {
+        clear_loss(&a, place).await?;
+    }
     for mount in [&a, b] {
         let found = match content(mount, place, "file").await {
             Err(Errno::NOENT) => None,
@@ -74,6 +77,15 @@ pub(super) async fn staged(cluster: &Arc<Cluster>, b: &Mount) -> FsResult<()> {
     Ok(())
 }
 
+/// A file that has lost synced data fails until an operator accepts that.
+async fn clear_loss(mount: &Mount, place: u64) -> FsResult<()> {
+    let read = content(mount, place, "file").await.map(|it| it.len());
+    if read != Err(Errno::STALE) {
+        broken("refusals", format!("a read after a loss gives {read:?}"));
+    }
+    mount.fs.losses().list(None, true).await.map(drop)
+}
+
 /// A record that could not be moved aside takes no later one with it, and covers nothing.
 async fn crash_beside_a_refused_record(
     cluster: &Arc<Cluster>,
@@ -83,13 +95,6 @@ async fn crash_beside_a_refused_record(
     pause(6_000..7_000).await;
     a.bucket.set_down(true);
     let open = a.open(place, "file", true).await?;
-    let first = open.write_at(5, [8; 5_000].into()).await;
-    if first != Err(Errno::IO) {
-        broken(
-            "refusals",
-            format!("the write after a loss gives {first:?}"),
-        );
-    }
     open.write_at(5, [8; 5_000].into()).await?;
     open.sync().await?;
     let folder = a.staging.as_ref().expect("it has one").directory();
@@ -98,6 +103,7 @@ async fn crash_beside_a_refused_record(
         std::fs::rename(record.path(), folder.join(record.file_name())).expect("it is there");
     }
     let next = start(cluster, a.kill(true)).await;
+    next.fs.losses().list(None, true).await?;
     let found = content(&next, place, "file").await?;
     if found != [&b"newer"[..], &[8; 5_000]].concat() {
         broken(

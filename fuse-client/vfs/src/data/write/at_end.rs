@@ -5,7 +5,7 @@
 //! end and the same uploads are committed again. Appends therefore neither undo a truncation nor
 //! overwrite those of another client.
 //!
-//! Data that is staged, kept, late or written under a delegation has a condition of its own
+//! Data that is staged, closed early, late or written under a delegation has a condition of its own
 //! ([`InodeState::condition`]), and does not move.
 
 use std::time::{Duration, Instant};
@@ -50,7 +50,7 @@ impl InodeState {
         let is_shared = self.pieces.tail.is_shared && !self.is_late && self.records.is_empty();
         self.pieces.appended_at().is_some()
             && !self.pieces.tail.is_unanswered()
-            && self.pieces.kept.is_none()
+            && !self.is_held_back()
             && (is_shared || self.condition(is_delegated).is_none())
     }
 

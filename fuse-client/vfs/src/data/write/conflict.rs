@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 
-use crate::cancel;
 use crate::cause::{Cause, Overtaken};
 use crate::data::Data;
-use crate::errno::{Errno, FsResult};
+use crate::errno::Errno;
 use crate::inode::{Inode, InodeState};
 use crate::ledger::{Flag, Loss};
 
@@ -112,16 +111,6 @@ impl Data {
         state.is_late = false;
     }
 
-    /// Fails once if the file has a loss with one of these flags. An interrupted call reports
-    /// nothing, because its caller is gone.
-    pub(crate) fn acknowledge(&self, inode: &Inode, flags: &[Flag]) -> FsResult<()> {
-        if cancel::check().is_err() {
-            return Ok(());
-        }
-        let reported = self.cx.coherence.ledger.acknowledge(inode.ino, flags);
-        reported.map_err(|errno| inode.lock().lost().unwrap_or(errno))
-    }
-
     /// The cluster has rejected the deferred create of `name` in `parent`.
     pub(crate) fn create_rejected(&self, ino: u64, parent: u64, name: &[u8]) {
         if let Some(inode) = self.cx.coherence.inodes.get(ino) {
@@ -147,21 +136,15 @@ fn loss_of(state: &InodeState, why: Overtaken, cause: Option<Cause>) -> Loss {
         return loss.with(&[Flag::Publish]);
     }
     let is_staged = !state.records.is_empty();
-    let is_open = state.handles > 0 && !state.is_held_back();
-    let ends_at_close = is_staged || why == Overtaken::Superseded && is_open;
+    if why == Overtaken::Superseded && state.handles > 0 && !state.is_held_back() && !is_staged {
+        // As after a lost lock, programs continue with what the new region has.
+        return loss.with(&[Flag::UseUntilReopened, Flag::Publish]);
+    }
     if !state.pieces.is_empty() {
         loss = loss.with(&[Flag::FsyncParent, Flag::Syncfs, Flag::RenameTree]);
-        // The last close may have happened already, or its error may be ignored.
-        if ends_at_close {
-            loss = loss.with(&[Flag::Write]);
-        }
         if is_staged {
             loss = loss.with(&[Flag::Unmount]);
         }
     }
-    loss.with(&[if ends_at_close {
-        Flag::UseUntilReopened
-    } else {
-        Flag::Use
-    }])
+    loss.with(&[Flag::Use])
 }

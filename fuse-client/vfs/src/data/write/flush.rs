@@ -23,6 +23,7 @@ use super::conflict::Refused;
 use super::upload::uploaded;
 use crate::buffer::batches::Upload;
 use crate::buffer::pieces::{Frame, SentPiece};
+use crate::buffer::shared::facts::SentAppends;
 use crate::buffer::stored::Stored;
 use crate::buffer::tail::{End, Shift};
 use crate::cause::Overtaken;
@@ -564,6 +565,11 @@ impl Data {
         let end = file.extents.last().map_or(0, |it| it.offset + it.length);
         state.pieces.tail.sent(end);
         let at_end = file.attempts.condition();
+        state.pieces.notes.sent = at_end.map(|over| SentAppends {
+            over,
+            to: end,
+            segment: file.extents.iter().map(|it| it.segment).max().unwrap_or(0),
+        });
         let base = state.condition(leased).filter(|_| at_end.is_none());
         v1::FileCommit {
             ino: file.inode.ino,
@@ -624,17 +630,12 @@ impl Data {
                 content.extents.overlay(extent);
             }
         });
-        // Of a record that is being written now, too.
-        let has_records = !state.records.is_empty() || inode.staging.try_lock().is_err();
+        let has_records = inode.has_records(state);
         for (batch, pieces) in batches {
-            if state.pieces.commit(*batch, pieces) && has_records {
+            if state.pieces.commit_over(*batch, pieces, has_records) && has_records {
                 state.committed_beside = true;
             }
             state.batches.committed(*batch, pieces);
-        }
-        // After a crash, the kept bytes must cover the older ones of a record.
-        if !has_records {
-            state.pieces.forget_committed();
         }
         state.pieces.tail.answered();
         state.pieces.tail.end = End::of(attr);
@@ -643,6 +644,8 @@ impl Data {
             state.dirty_since = None;
             state.retry = None;
             inode.mark_synced();
+        } else {
+            state.pieces.notes.stamp = self.cx.stamp();
         }
         self.storage.remove_loose_records(state);
         before
@@ -720,9 +723,12 @@ impl Data {
                 return self.give_over(inode, Overtaken::Gone);
             }
         }
-        let budget = &self.cx.coherence.budget;
         // A write that waits for its commit takes its data back itself.
-        if !budget.keeps_too_much(1) || inode.promise.lock().is_writing_through {
+        if inode.promise.lock().is_writing_through {
+            return;
+        }
+        let budget = &self.cx.coherence.budget;
+        if self.drop_failed_write(inode) || !budget.keeps_too_much(1) {
             return;
         }
         // What is staged takes no memory, and a sync may have confirmed it: such files go last, and their records are put aside.

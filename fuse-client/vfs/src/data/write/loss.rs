@@ -97,8 +97,8 @@ impl LossLog {
             Remains::Inode(ino) => {
                 self.cx
                     .coherence
-                    .ledger
-                    .record(ino, ledger::Loss::of_content(Cause::Damaged));
+                    .inodes
+                    .lose(ino, ledger::Loss::of_content(Cause::Damaged));
                 self.cx.log_of(ino, |path| {
                     tracing::error!(path, "staged data is damaged and is not stored");
                 });
@@ -120,9 +120,9 @@ impl LossLog {
         let mut loss = ledger::Loss::of_content(cause);
         if cause == Cause::Conflict {
             // The file has the complete version of another mount.
-            loss = loss.without(&[Flag::Read, Flag::Publish]);
+            loss = loss.without(&[Flag::Use, Flag::Publish]);
         }
-        self.cx.coherence.ledger.record(header.ino, loss);
+        self.cx.coherence.inodes.lose(header.ino, loss);
         self.queue_loss(Loss {
             cause,
             bytes: header.ranges.iter().map(|(_, length)| length).sum(),

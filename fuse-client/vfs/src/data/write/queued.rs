@@ -119,6 +119,7 @@ impl Data {
         state.pieces.tail.pin();
         let closes = state.early_closes;
         state.batches.queued = Some(QueuedCommit { last, closes });
+        state.pieces.notes.is_queued = true;
         Ok(Some(v1::FileCommit {
             ino: inode.ino,
             extents,
@@ -137,7 +138,7 @@ impl Data {
     pub(crate) fn queued_commit_applied(&self, commit: &v1::FileCommit, at: Position) {
         self.mover.committed(commit.ino, &commit.extents);
         if self.cx.coherence.ahead.lock().queue.is_recovering() {
-            self.inherited_commit_applied(commit);
+            self.inherited_commit_applied(commit.ino);
         }
         let Some(inode) = self.cx.coherence.inodes.get(commit.ino) else {
             return;

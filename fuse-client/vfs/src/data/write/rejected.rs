@@ -38,6 +38,20 @@ impl Data {
         self.settle(&inode);
     }
 
+    /// Drops the buffer if it has only a write that timed out. Returns whether it has.
+    pub(super) fn drop_failed_write(&self, inode: &Inode) -> bool {
+        let mut state = inode.lock();
+        if !state.pieces.notes.is_tentative {
+            return false;
+        }
+        state.pieces.clear();
+        state.batches.clear();
+        state.mtime = None;
+        drop(state);
+        self.cx.coherence.tell_pages(inode.ino);
+        true
+    }
+
     /// Gives up abandoned data because the mount ends. Each file is logged.
     pub(crate) fn discard_abandoned(&self) {
         for inode in self.all_dirty() {

@@ -88,7 +88,11 @@ impl Reservations {
             promise.is_unacknowledged = true;
             self.cx.space.activity.notify_one();
         }
-        (promise.is_closed, promise.has_seen_close) = (false, false);
+        promise.is_closed = false;
+        // Spare space that was reserved before a limit was lowered is not for new writes.
+        if must_fit && state.pieces.bytes() + bytes > state.quota_room {
+            return false;
+        }
         promise.reservation.map_or(!must_fit, |(of, scope)| {
             let mut ledger = self.cx.space.of(session);
             of == session && ledger.scope(inode.ino) == Some(scope) && ledger.take(scope, bytes)

@@ -12,6 +12,7 @@ use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
 use crate::base::Base;
+use crate::buffer::fence::Progress;
 use crate::buffer::pieces::StagedAt;
 use crate::cause::Cause;
 use crate::cause::Overtaken;
@@ -44,18 +45,20 @@ pub(crate) async fn reopen(
 /// Takes over the records that an earlier mount has staged, and what a crashed worker has kept.
 pub(crate) struct Recovery {
     pub(super) data: Arc<Data>,
+    /// Makes a file's writers fail, before its data is given up.
+    pub(super) stop_writers: Box<dyn Fn(u64) + Send + Sync>,
 }
 
 impl Recovery {
-    pub(crate) fn new(data: &Arc<Data>) -> Arc<Self> {
-        Arc::new(Self { data: data.clone() })
+    pub(crate) fn new(data: &Arc<Data>, stop_writers: Box<dyn Fn(u64) + Send + Sync>) -> Self {
+        let data = data.clone();
+        Self { data, stop_writers }
     }
 
     /// See [`crate::Fs::resume`].
     pub(crate) async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
         self.resume_staged(found).await?;
-        self.data.drop_closed_duplicates();
-        self.resume_closed_files().boxed().await
+        self.resume_inherited_files().boxed().await
     }
 
     async fn resume_staged(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
@@ -89,7 +92,14 @@ impl Recovery {
         files.sort_by_key(|(_, records)| records[0].0.number);
         let count = files.len();
         for (ino, records) in files {
-            if !self.data.drop_staged_duplicate(staging, &records).await {
+            if self
+                .inherited_facts(ino)
+                .is_some_and(|it| it.notes.is_committed)
+            {
+                staging.remove(&Vec::from_iter(
+                    records.into_iter().map(|(_, record)| record),
+                ));
+            } else {
                 self.resume_file(staging, ino, records).await?;
             }
         }
@@ -119,6 +129,24 @@ impl Recovery {
             put_staged(&inode, &[]);
             inodes.abandon(&inode);
         })?;
+        let is_empty = found
+            .as_ref()
+            .and_then(|(opened, _)| opened.attr)
+            .is_some_and(|it| it.size == 0);
+        if is_empty
+            && self
+                .inherited_facts(ino)
+                .is_some_and(|it| it.notes.truncating_to == Some(0))
+        {
+            // The crashed worker was about to remove them.
+            put_staged(&inode, &[]);
+            staging.remove(&Vec::from_iter(
+                records.into_iter().map(|(_, record)| record),
+            ));
+            self.resume_inherited(&inode, &found, false).await;
+            self.release(&inode, &found);
+            return Ok(());
+        }
         let stands = |(header, _): &(Header, _)| {
             let base = base_of(header, noted, &found);
             base.is_ok_and(|base| self.data.judge(base, header.epoch, &found).is_ok())
@@ -144,7 +172,7 @@ impl Recovery {
             Ok(base) => self.keep_staged(&inode, base, &found),
             Err(why) => self.data.give_over(&inode, why),
         }
-        self.resume_closed(&inode, &found).await;
+        self.resume_inherited(&inode, &found, false).await;
         self.release(&inode, &found);
         Ok(())
     }
@@ -182,15 +210,7 @@ impl Recovery {
         let session = self.data.cx.session();
         let mut found = reopen(&session, ino, true).await?;
         // Such a file stays open, so a second open would bring neither a delegation nor its version.
-        let is_inherited = self
-            .data
-            .cx
-            .coherence
-            .inodes
-            .closed
-            .inherited
-            .lock()
-            .contains_key(&ino);
+        let is_inherited = self.inherited_facts(ino).is_some();
         if found.is_some() && !is_inherited && !session.holds_write_lease(Ino(ino)) {
             // The mount that died counted when the hold could have been given; by now its session may have ended.
             session.release(Ino(ino));
@@ -260,9 +280,27 @@ impl Data {
         Ok(())
     }
 
+    /// Like [`Self::take_up`], for data that programs may still be writing. After
+    /// [`Overtaken::ChangedBeforeSync`], the caller makes the file's writers fail.
+    pub(crate) fn take_up_written(
+        &self,
+        inode: &Inode,
+        epoch: u64,
+        found: &Reopened,
+    ) -> Result<(), Overtaken> {
+        let is_acknowledged = {
+            let state = inode.lock();
+            state.progress() == Progress::Staged || state.is_held_back()
+        };
+        match self.take_up(inode, epoch, found) {
+            Err(Overtaken::Changed) if !is_acknowledged => Err(Overtaken::ChangedBeforeSync),
+            taken => taken,
+        }
+    }
+
     /// The file, if data can be stored in it that was written over `base` in `epoch`. The commit would tell, too; but until then
     /// programs here would read that data.
-    pub(super) fn judge(
+    fn judge(
         &self,
         base: Base,
         epoch: u64,

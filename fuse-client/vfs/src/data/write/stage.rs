@@ -196,6 +196,7 @@ impl Stager {
         }
         if state.records.is_empty() {
             state.committed_beside = false;
+            state.pieces.staged_are_gone();
         }
         let private = !state.committed_beside
             && state.failure().is_none()
@@ -249,7 +250,6 @@ impl Stager {
             state.staged_at = Some(Instant::now());
             if !state.is_unsafe() {
                 inode.mark_synced();
-                state.pieces.kept = None;
             }
             return Ok(Next::Done);
         }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use clap::Parser;
 use fuse_client::Mounted;
 use fuse_client::mount::channel::{Channel, is_connected};
-use fuse_client::mount::handoff::{KERNEL_CACHES_FOR, Snapshot};
+use fuse_client::mount::handoff::{BufferFiles, KERNEL_CACHES_FOR, Snapshot};
 use fuse_client::mount::start::{Connected, Inherited};
 use heliofs_sdk::internal::{Attached, Worker};
 use meta_client::Session;
@@ -33,8 +33,8 @@ use crate::service::mount::identity::{
 };
 use crate::service::mount::link::{Descriptors, Link};
 use crate::service::mount::messages::{
-    CLOSED_DATA, DEVICE, JOURNAL, Message, Nothing, OPERATIONS, PROTOCOL_VERSION, READER, REQUESTS,
-    Ready, SESSION, STAGING_LOCK, Start,
+    BUFFER_HEAP, BUFFER_INDEX, DEVICE, JOURNAL, Message, Nothing, OPERATIONS, PROTOCOL_VERSION,
+    READER, REQUESTS, Ready, SESSION, STAGING_LOCK, Start,
 };
 use crate::service::mount::options::check_mount_point;
 use crate::service::mount::upgrade::Upgrader;
@@ -47,18 +47,18 @@ const CRASHED: i32 = 101;
 /// The shared memory that must exist before the file system starts.
 struct Records {
     journal: File,
-    closed_data: File,
+    buffer: BufferFiles,
 }
 
 impl Records {
-    /// `inherited` is the closed data of a crashed worker.
-    fn keep(attached: &Attached, inherited: Option<File>) -> Outcome<Self> {
+    /// `inherited` is the write buffer of a crashed worker.
+    fn keep(attached: &Attached, inherited: Option<BufferFiles>) -> Outcome<Self> {
         let journal = attached.coherence.keep_journal();
         let journal = journal.while_("create the crash journal")?;
-        let closed_data = attached.coherence.keep_closed_data(inherited);
+        let buffer = attached.coherence.share_write_buffer(inherited);
         Ok(Self {
             journal,
-            closed_data: closed_data.while_("create the shared memory for closed data")?,
+            buffer: buffer.while_("create the shared memory of the write buffer")?,
         })
     }
 }
@@ -302,12 +302,20 @@ impl Starting {
             ));
         };
         if !self.start.is_after_crash || epoch != identity.epoch {
-            // A paused worker has flushed everything, and nothing may be committed across a forced
-            // promotion. The journal reports what that loses.
+            // A paused worker has flushed everything, and no operation may be committed across a
+            // forced promotion. The journal reports what that loses.
             descriptors.remove(OPERATIONS);
-            descriptors.remove(CLOSED_DATA);
         }
-        let records = Records::keep(&attached, descriptors.remove(CLOSED_DATA).map(File::from))?;
+        let buffer = descriptors
+            .remove(BUFFER_INDEX)
+            .zip(descriptors.remove(BUFFER_HEAP));
+        let buffer = buffer
+            .filter(|_| self.start.is_after_crash)
+            .map(|(index, heap)| BufferFiles {
+                index: index.into(),
+                heap: heap.into(),
+            });
+        let records = Records::keep(&attached, buffer)?;
         let snapshot;
         (attached.session, snapshot) = match self.start.is_after_crash {
             true => {
@@ -441,7 +449,11 @@ impl Starting {
             // session's id could be another client's by now.
             snapshot.break_writers();
         } else if let Some(records) = descriptors.remove(SESSION).map(File::from) {
-            let continued = snapshot.continue_session(template, records, self.start.generation);
+            let continued = snapshot.continue_session(
+                (template, &attached.coherence),
+                records,
+                self.start.generation,
+            );
             if let Some(session) = continued.await.while_("continue the mount's session")? {
                 return Ok((session, snapshot));
             }
@@ -450,7 +462,7 @@ impl Starting {
             "the session ended before the mount had recovered; files that its locks may have protected fail until they are closed"
         );
         snapshot
-            .lose_locks(&journal)
+            .lose_locks(&journal, &attached.coherence)
             .while_("find out which locks are lost")?;
         let session = template.renew_with_opens(&snapshot.opens()).await?;
         Ok((session, snapshot))
@@ -507,7 +519,8 @@ impl Starting {
         let mut named = vec![
             (DEVICE, channel.device.as_fd()),
             (JOURNAL, records.journal.as_fd()),
-            (CLOSED_DATA, records.closed_data.as_fd()),
+            (BUFFER_INDEX, records.buffer.index.as_fd()),
+            (BUFFER_HEAP, records.buffer.heap.as_fd()),
             (SESSION, session.as_fd()),
             (OPERATIONS, operations.as_fd()),
         ];

@@ -14,7 +14,9 @@ pub(crate) const READER: &str = "reader";
 pub(crate) const JOURNAL: &str = "journal";
 pub(crate) const SESSION: &str = "session";
 pub(crate) const OPERATIONS: &str = "operations";
-pub(crate) const CLOSED_DATA: &str = "closed-data";
+/// Keepers of earlier releases take this name to mean that a worker leaves something to flush.
+pub(crate) const BUFFER_INDEX: &str = "closed-data";
+pub(crate) const BUFFER_HEAP: &str = "write-buffer";
 pub(crate) const REQUESTS: &str = "requests";
 pub(crate) const STAGING_LOCK: &str = "staging-lock";
 

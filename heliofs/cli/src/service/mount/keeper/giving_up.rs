@@ -9,7 +9,7 @@ use fuse_client::mount::handoff::Snapshot;
 use super::Keeper;
 use super::child::End;
 use crate::locate::mounts::MountNote;
-use crate::service::mount::messages::{CLOSED_DATA, DEVICE, JOURNAL, READER, STAGING_LOCK};
+use crate::service::mount::messages::{BUFFER_INDEX, DEVICE, JOURNAL, READER, STAGING_LOCK};
 use crate::show::failure::{Failure, Outcome, While};
 
 /// So many crashes within this time end the mount. A request that crashes every worker would
@@ -39,7 +39,7 @@ impl Keeper {
         let hint = format!("{SEE_LOG}; programs get ENOTCONN until you mount again or unmount");
         let failure = Failure::new(why).hint(hint);
         // Workers of earlier releases leave nothing to flush.
-        if !self.kept.descriptors.contains_key(CLOSED_DATA) {
+        if !self.kept.descriptors.contains_key(BUFFER_INDEX) {
             return Err(failure);
         }
         self.disconnect();

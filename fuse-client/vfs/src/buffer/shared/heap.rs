@@ -1,0 +1,180 @@
+//! The shared memory that has the buffered bytes. It has no layout: the index says what is where.
+
+#![allow(unsafe_code, reason = "blocks are parts of one mapping")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use rustix::fs::{FallocateFlags, fallocate};
+
+use super::buddies::{Buddies, CHUNK};
+use crate::journal::memory::{map_words, shared_words};
+
+/// Writes wait while so many bytes are returned to the system.
+const RELEASED_AT_ONCE: u64 = 8 << 20;
+
+/// See the module.
+pub(in crate::buffer) struct Heap {
+    /// Only blocks access it, and each of them only its own part.
+    memory: &'static [AtomicU64],
+    file: File,
+    buddies: Mutex<Buddies>,
+}
+
+impl std::fmt::Debug for Heap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Heap").finish_non_exhaustive()
+    }
+}
+
+// The public types that contain it stay unwind safe. Nothing panics under its lock.
+impl std::panic::RefUnwindSafe for Heap {}
+
+impl Heap {
+    /// An empty heap of at least `bytes`, and its file.
+    pub(super) fn create(bytes: u64) -> io::Result<(Arc<Self>, File)> {
+        let bytes = bytes.next_multiple_of(CHUNK);
+        let (memory, file) = shared_words((bytes / 8) as usize)?;
+        let heap = Self {
+            memory,
+            file: file.try_clone()?,
+            buddies: Mutex::new(Buddies::new(bytes, &BTreeSet::new(), false)),
+        };
+        Ok((Arc::new(heap), file))
+    }
+
+    /// Continues the heap of a dead process, of which `places` are in use.
+    pub(super) fn inherit(
+        file: &File,
+        places: impl Iterator<Item = Range<u64>>,
+    ) -> io::Result<(Arc<Self>, Contents)> {
+        let memory = map_words(file)?;
+        let (bytes, mut taken) = (size_of_val(memory) as u64, BTreeSet::new());
+        for place in places {
+            let chunk = place.start / CHUNK * CHUNK;
+            if chunk / CHUNK >= bytes / CHUNK || place.end > chunk + CHUNK {
+                return Err(io::Error::other("its index names bytes that do not exist"));
+            }
+            taken.insert(chunk);
+        }
+        let heap = Arc::new(Self {
+            memory,
+            file: file.try_clone()?,
+            buddies: Mutex::new(Buddies::new(bytes, &taken, true)),
+        });
+        let whole = |&chunk: &u64| {
+            let block = Block {
+                heap: heap.clone(),
+                place: chunk..chunk + CHUNK,
+                length: CHUNK as usize,
+            };
+            (chunk, Bytes::from_owner(block))
+        };
+        let contents = Contents(taken.iter().map(whole).collect());
+        Ok((heap, contents))
+    }
+
+    /// An empty block with room for `capacity` bytes, unless the heap is full.
+    pub(in crate::buffer) fn allocate(self: &Arc<Self>, capacity: usize) -> Option<Block> {
+        Some(Block {
+            place: self.buddies.lock().take(capacity as u64)?,
+            heap: self.clone(),
+            length: 0,
+        })
+    }
+
+    /// Where `bytes` are, if they are in the heap.
+    pub(super) fn address_of(&self, bytes: &[u8]) -> Option<u64> {
+        let address = bytes
+            .as_ptr()
+            .addr()
+            .checked_sub(self.memory.as_ptr().addr())?;
+        (address < size_of_val(self.memory)).then_some(address as u64)
+    }
+
+    pub(super) fn release_idle(&self) -> io::Result<()> {
+        let mut idle = self.buddies.lock().take_idle();
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        loop {
+            let buddies = self.buddies.lock();
+            let Some(free) = buddies.first_free(idle.clone()) else {
+                return Ok(());
+            };
+            idle.start = free.end.min(free.start + RELEASED_AT_ONCE);
+            fallocate(&self.file, punch, free.start, idle.start - free.start)?;
+            MutexGuard::unlock_fair(buddies);
+        }
+    }
+}
+
+/// The chunks in which a dead process has left bytes. Each is free once nothing refers to it.
+pub(in crate::buffer) struct Contents(BTreeMap<u64, Bytes>);
+
+impl Contents {
+    /// The bytes of a place that [`Heap::inherit`] was given.
+    pub(in crate::buffer) fn at(&self, place: Range<u64>) -> Bytes {
+        let chunk = place.start / CHUNK * CHUNK;
+        self.0[&chunk].slice((place.start - chunk) as usize..(place.end - chunk) as usize)
+    }
+}
+
+/// Like a `Vec<u8>` that never grows beyond its capacity.
+#[derive(Debug)]
+pub(in crate::buffer) struct Block {
+    heap: Arc<Heap>,
+    place: Range<u64>,
+    length: usize,
+}
+
+impl Block {
+    pub(in crate::buffer) fn capacity(&self) -> usize {
+        (self.place.end - self.place.start) as usize
+    }
+
+    /// The bytes must fit.
+    pub(in crate::buffer) fn extend_from_slice(&mut self, bytes: &[u8]) {
+        let end = self.length;
+        assert!(
+            bytes.len() <= self.capacity() - end,
+            "the block is too small"
+        );
+        self.length += bytes.len();
+        self.as_mut()[end..].copy_from_slice(bytes);
+    }
+
+    pub(in crate::buffer) fn truncate(&mut self, length: usize) {
+        self.length = self.length.min(length);
+    }
+
+    fn start(&self) -> *mut u8 {
+        let memory = self.heap.memory.as_ptr().cast::<u8>().cast_mut();
+        memory.wrapping_add(self.place.start as usize)
+    }
+}
+
+impl AsRef<[u8]> for Block {
+    fn as_ref(&self) -> &[u8] {
+        // SAFETY: the place is within the mapping, which is never unmapped and whose bytes are all
+        // initialized. No other block overlaps it, and no other living process writes to it.
+        unsafe { std::slice::from_raw_parts(self.start(), self.length) }
+    }
+}
+
+impl AsMut<[u8]> for Block {
+    fn as_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as in `as_ref`. The mapping consists of atomics, so it may be written to.
+        unsafe { std::slice::from_raw_parts_mut(self.start(), self.length) }
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        self.heap.buddies.lock().give(self.place.clone());
+    }
+}

@@ -1,0 +1,408 @@
+//! Turns the write buffer of a crashed worker into dirty data of this one.
+//!
+//! A commit that was in flight is repeated, as after a timeout. Only appends and truncations need
+//! to know the outcome.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt, stream};
+use heliofs_proto::ids::{Ino, MountId};
+use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, IN_FLIGHT_MAX};
+use heliofs_proto::v1;
+use meta_client::{ClientError, Session};
+
+use super::resume::{Recovery, Reopened, reopen};
+use crate::base::Base;
+use crate::buffer::fence::{Fence, Progress};
+use crate::buffer::pieces::{Pieces, Seen};
+use crate::buffer::shared::facts::{Facts, SentAppends};
+use crate::buffer::shared::{BufferFiles, Inherited, SharedBuffer};
+use crate::buffer::tail::End;
+use crate::cause::Overtaken;
+use crate::coherence::Coherence;
+use crate::data::Data;
+use crate::inode::Inode;
+use crate::ledger::{Flag, Loss};
+
+/// Free pages stay in memory for this long, which spans several rounds of the flusher.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+
+impl Coherence {
+    /// Puts the write buffer into shared memory, after [`Self::keep_journal`] and before the file
+    /// system starts. Returns the files that have it. `previous` are those of a crashed worker,
+    /// whose data [`crate::Fs::resume`] takes over.
+    ///
+    /// Errors: no memory or file descriptor is left.
+    #[doc(hidden)]
+    pub fn share_write_buffer(&self, previous: Option<BufferFiles>) -> io::Result<BufferFiles> {
+        let (buffer, files) =
+            SharedBuffer::start(self.budget.bytes_max(), previous, &self.journal())?;
+        self.inodes.shared.get_or_init(|| Arc::new(buffer));
+        Ok(files)
+    }
+
+    /// The files whose data is yet to be taken over.
+    pub(crate) fn inherited_files(&self) -> Vec<u64> {
+        let buffer = self.inodes.shared.get();
+        buffer.map_or_else(Vec::new, |it| it.inherited.lock().keys().copied().collect())
+    }
+
+    /// Whether the crashed worker has left everything that was written.
+    pub(crate) fn has_recovered_buffer(&self) -> bool {
+        self.inodes.shared.get().is_some_and(|it| it.is_recovered)
+    }
+
+    /// The crashed worker's `session` goes on, so it has followed any promotion with its data.
+    pub(crate) fn continue_inherited(&self, session: &Session) {
+        let Some(buffer) = self.inodes.shared.get() else {
+            return;
+        };
+        let (id, epoch) = (session.welcome().session, session.seen().epoch.0.into());
+        for Inherited { pieces, .. } in buffer.inherited.lock().values_mut() {
+            if pieces
+                .facts()
+                .is_some_and(|it| it.notes.stamp.session == id)
+            {
+                pieces.amend(|notes| notes.stamp.epoch = epoch);
+            }
+        }
+    }
+
+    /// Notes which data must not commit, because the next worker will not know of these locks.
+    pub(crate) fn fence_inherited(&self, fence: &Fence) {
+        let Some(buffer) = self.inodes.shared.get() else {
+            return;
+        };
+        for (&ino, Inherited { pieces, .. }) in buffer.inherited.lock().iter_mut() {
+            let is_stopped = |facts: Facts| fence.check(ino, facts.progress()).is_err();
+            if pieces.facts().is_some_and(is_stopped) {
+                pieces.amend(|notes| notes.is_fenced = true);
+            }
+        }
+    }
+}
+
+/// Returns the buffer's idle memory to the system. It never ends, and tries again after an error.
+pub(crate) async fn run_release(buffer: Arc<SharedBuffer>) {
+    loop {
+        tokio::time::sleep(IDLE_AFTER).await;
+        let buffer = buffer.clone();
+        let released = tokio::task::spawn_blocking(move || buffer.release_idle()).await;
+        if let Err(error) = released.map_err(io::Error::from).flatten() {
+            tracing::warn!(%error, "cannot release idle shared memory");
+        }
+    }
+}
+
+impl Data {
+    /// A batch has applied a commit that the crashed worker had queued. A second commit would
+    /// conflict with what other clients have done to the file since.
+    pub(super) fn inherited_commit_applied(&self, ino: u64) {
+        if let Some(buffer) = self.cx.coherence.inodes.shared.get()
+            && let Some(Inherited { pieces, .. }) = buffer.inherited.lock().get_mut(&ino)
+        {
+            pieces.amend(|notes| notes.is_committed |= notes.is_queued);
+        }
+    }
+}
+
+impl Recovery {
+    fn buffer(&self) -> Option<&Arc<SharedBuffer>> {
+        self.data.cx.coherence.inodes.shared.get()
+    }
+
+    /// What the crashed worker knew of a file that is not taken over yet.
+    pub(super) fn inherited_facts(&self, ino: u64) -> Option<Facts> {
+        self.buffer()?.inherited.lock().get(&ino)?.pieces.facts()
+    }
+
+    /// Takes over the inherited files that have no staged records.
+    pub(super) async fn resume_inherited_files(&self) -> Result<(), ClientError> {
+        let inos = self.data.cx.coherence.inherited_files();
+        let session = self.data.cx.session();
+        // Another mount may be unable to flush one of them. That must not stall this one.
+        session.set_reopening(true);
+        let resumed = stream::iter(inos).map(|ino| self.resume_inherited_file(ino));
+        let outcomes: Vec<_> = resumed.buffer_unordered(IN_FLIGHT_MAX).collect().await;
+        session.set_reopening(false);
+        outcomes.into_iter().collect()
+    }
+
+    async fn resume_inherited_file(&self, ino: u64) -> Result<(), ClientError> {
+        let coherence = &self.data.cx.coherence;
+        let found = match reopen(&self.data.cx.session(), ino, true).await {
+            // One file must not keep the mount from recovering.
+            Err(ClientError::Verdict(error)) => {
+                tracing::error!(
+                    ino,
+                    ?error,
+                    "cannot reopen a file, so its buffered data is lost"
+                );
+                coherence.inodes.lose(ino, Loss::of_crashed_data());
+                None
+            }
+            found => found?,
+        };
+        let sent = self.inherited_facts(ino).and_then(|facts| facts.notes.sent);
+        let has_appended = match sent.zip(found.as_ref()) {
+            Some((sent, (opened, _))) => self.has_appended(ino, sent, opened).await?,
+            None => false,
+        };
+        let inode = coherence.inodes.acquire(ino);
+        let _changing = inode.changing.lock().await;
+        self.resume_inherited(&inode, &found, has_appended).await;
+        self.release(&inode, &found);
+        Ok(())
+    }
+
+    /// Whether the commit that was in flight has taken effect. If other clients have changed the
+    /// file since, it counts only if the file still shows it: a repeated line is better than none.
+    async fn has_appended(
+        &self,
+        ino: u64,
+        sent: SentAppends,
+        opened: &v1::Opened,
+    ) -> Result<bool, ClientError> {
+        let session = self.data.cx.session();
+        if let Some(is_applied) = outcome_by_version(sent, opened, session.mount()) {
+            return Ok(is_applied);
+        }
+        let mut runs = Vec::new();
+        if let Some(buffer) = self.buffer()
+            && let Some(Inherited { pieces, .. }) = buffer.inherited.lock().get(&ino)
+        {
+            pieces.visit(0..sent.to, |offset, seen| match seen {
+                Seen::Bytes(bytes) if sent.segment == 0 => runs.push((offset, bytes.to_vec())),
+                _ => runs.push((offset, Vec::new())),
+            });
+        }
+        let Some(&(from, _)) = runs.first() else {
+            return Ok(true);
+        };
+        let asked = session.get_extents(Ino(ino), from, sent.to - from, COMMIT_EXTENTS_MAX as u32);
+        let extents = asked.await?.0.extents;
+        if sent.segment != 0 {
+            return Ok(extents.iter().any(|it| it.segment == sent.segment));
+        }
+        let (store, mut stored) = (self.data.store(), Vec::new());
+        for extent in extents {
+            match store.decrypt_inline(extent) {
+                Ok(extent) => stored.extend((extent.offset..).zip(extent.inline_bytes)),
+                Err(error) => tracing::warn!(ino, %error, "appending recovered data again"),
+            }
+        }
+        stored.retain(|(offset, _)| (from..sent.to).contains(offset));
+        let buffered = runs
+            .into_iter()
+            .flat_map(|(offset, bytes)| (offset..).zip(bytes));
+        Ok(buffered.eq(stored))
+    }
+
+    /// Puts a file's inherited data, if any, over its staged data. The caller holds `changing`.
+    pub(super) async fn resume_inherited(
+        &self,
+        inode: &Arc<Inode>,
+        found: &Reopened,
+        has_appended: bool,
+    ) {
+        let (data, ino) = (&self.data, inode.ino);
+        let inherited = self
+            .buffer()
+            .and_then(|it| it.inherited.lock().remove(&ino));
+        let Some((facts, inherited)) = inherited.and_then(|it| Some((it.pieces.facts()?, it)))
+        else {
+            return;
+        };
+        let ledger = &data.cx.coherence.ledger;
+        let is_rejected = ledger.has(ino, Flag::Uncreated);
+        if facts.notes.is_committed {
+            return;
+        }
+        if found.is_none() && !is_rejected && facts.notes.stamp == data.cx.stamp() {
+            // Nobody has seen it without this data, so nothing is lost unless its creation was.
+            if ledger.get(ino).is_some() {
+                data.cx.coherence.inodes.lose(ino, Loss::of_crashed_data());
+            }
+            return;
+        }
+        if !self.put_inherited(inode, (facts, inherited.pieces), found, has_appended) {
+            data.settle(inode);
+            return;
+        }
+        let is_lost = inode.lock().lost().is_some();
+        let taken = if is_rejected {
+            Err(Overtaken::NotCreated)
+        } else if is_lost {
+            Err(Overtaken::Changed)
+        } else if facts.notes.is_fenced && found.is_some() {
+            Err(Overtaken::Unlocked)
+        } else if found.is_some() && !self.is_conditional(facts) {
+            Ok(())
+        } else {
+            data.take_up_written(inode, facts.notes.stamp.epoch, found)
+        };
+        if let Err(why) = taken {
+            if why == Overtaken::ChangedBeforeSync {
+                (self.stop_writers)(ino);
+            }
+            data.give_over(inode, why);
+            data.settle(inode);
+            return;
+        }
+        inode.lock().pieces.notes.stamp = data.cx.stamp();
+        data.dirty.insert(inode.clone());
+        self.protect(inode, found).await;
+    }
+
+    /// Whether the data may commit only to a file that no other client has changed. Otherwise the
+    /// crashed worker would have written it beside them, and its locks are still in force.
+    fn is_conditional(&self, facts: Facts) -> bool {
+        let (then, now) = (facts.notes.stamp, self.data.cx.stamp());
+        let may_be_delegated = self.data.cx.options.defer_close && !facts.is_shared;
+        facts.is_late
+            || facts.is_held_back
+            || facts.is_staged
+            || (then.epoch, then.session) != (now.epoch, now.session)
+            || may_be_delegated && then.revoked_to != now.revoked_to
+    }
+
+    /// Returns whether the file has anything to commit.
+    fn put_inherited(
+        &self,
+        inode: &Inode,
+        (facts, pieces): (Facts, Pieces),
+        found: &Reopened,
+        has_appended: bool,
+    ) -> bool {
+        let now = found
+            .as_ref()
+            .and_then(|(opened, at)| Some((opened.attr?, *at)));
+        let mut state = inode.lock();
+        inode.mark_unsynced(&self.data.cx.coherence.journal());
+        state.pieces.cover_with(pieces);
+        state.committed_beside |= state.pieces.hides_staged();
+        if let Some(sent) = facts.notes.sent.filter(|_| has_appended) {
+            state.pieces.drop_committed(0..sent.to);
+        }
+        // The call has failed, so it may or may not have taken effect, but not by half.
+        if let Some((attr, _)) =
+            now.filter(|(attr, _)| facts.notes.truncating_to == Some(attr.size))
+        {
+            state.pieces.cut(attr.size..u64::MAX);
+        }
+        state.base = match now {
+            Some((attr, at)) if !self.is_conditional(facts) => Base::of(&attr, at),
+            _ => base_of(facts, found),
+        };
+        state.pieces.tail.end = now.map_or_else(End::default, |(attr, _)| End::of(&attr));
+        state.size_hint = state.pieces.tail.end.size;
+        state.mtime = Some(facts.mtime).filter(|mtime| *mtime != 0 && !state.pieces.is_empty());
+        state.writer = facts.writer;
+        state.is_late = facts.is_late;
+        state.dirty_since = Some(Instant::now());
+        state.early_closes += u64::from(facts.is_held_back);
+        let mut promise = inode.promise.lock();
+        promise.is_closed = facts.is_held_back && facts.notes.has_seen_close;
+        promise.is_unacknowledged = !facts.is_held_back && facts.progress() != Progress::Staged;
+        !state.pieces.is_empty()
+    }
+
+    /// Gets the reservation on which the writes relied, and the delegation of a deferred close.
+    async fn protect(&self, inode: &Inode, found: &Reopened) {
+        let (data, ino) = (&self.data, inode.ino);
+        let condition = inode.lock().condition(false);
+        // An open brings no delegation while another host waits for the file.
+        if let Some(base) = condition.filter(|_| data.cx.options.defer_close)
+            && !data.cx.holds_write_lease(ino)
+        {
+            let reclaimed = data.cx.session().reclaim(Ino(ino), base.known_seq).await;
+            if !matches!(reclaimed, Ok(true)) {
+                data.unprotected.notify_one();
+                // A reservation could wait for the mount that has the delegation.
+                return;
+            }
+        }
+        if let Some((opened, _)) = found {
+            data.cx.space.saw(ino, opened.scope);
+            inode.lock().quota_room = opened.quota_room.unwrap_or(u64::MAX);
+        }
+        if !data.reservations.reserve(inode).await {
+            // If its commit is rejected, the data stays buffered until there is free space.
+            tracing::debug!(ino, "recovered data has no reservation");
+        }
+    }
+}
+
+/// What the data was written over.
+fn base_of(facts: Facts, found: &Reopened) -> Base {
+    match found {
+        // Below feature version 11, a deferred create does not record which mount has made it.
+        Some((opened, at))
+            if facts.base.data_seq == 0
+                && opened.version.is_none_or(|it| it.mount == 0)
+                && let Some(attr) = opened.attr.filter(|attr| attr.size == 0) =>
+        {
+            Base::of(&attr, *at)
+        }
+        _ => facts.base,
+    }
+}
+
+/// Whether `mount` has committed these appends, if the file's version tells that.
+fn outcome_by_version(sent: SentAppends, opened: &v1::Opened, mount: MountId) -> Option<bool> {
+    let data_seq = opened.attr?.data_seq;
+    if data_seq <= sent.over {
+        return Some(false);
+    }
+    let version = opened.version?;
+    if data_seq > version.last_by_others(mount) {
+        return Some(true);
+    }
+    // All changes since are those of one other client.
+    (version.mount != mount.0 && version.others_seq <= sent.over).then_some(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_tells_the_outcome_of_appends_unless_several_clients_changed_the_file() {
+        let (ours, theirs) = (1, 2);
+        let outcome = |data_seq, (mount, seq, others_seq)| {
+            let sent = SentAppends {
+                over: 10,
+                to: 100,
+                segment: 0,
+            };
+            let opened = v1::Opened {
+                attr: Some(v1::Attr {
+                    data_seq,
+                    ..v1::Attr::default()
+                }),
+                version: Some(v1::Version {
+                    seq,
+                    mount,
+                    others_seq,
+                }),
+                ..v1::Opened::default()
+            };
+            outcome_by_version(sent, &opened, MountId(ours))
+        };
+        assert_eq!(
+            outcome(10, (ours, 12, 0)),
+            Some(false),
+            "only a time was set"
+        );
+        assert_eq!(outcome(11, (ours, 11, 10)), Some(true));
+        assert_eq!(outcome(12, (theirs, 12, 10)), Some(false));
+        assert_eq!(outcome(12, (theirs, 12, 11)), None);
+        assert_eq!(
+            outcome(11, (ours, 12, 11)),
+            None,
+            "we set a time after their write"
+        );
+    }
+}
