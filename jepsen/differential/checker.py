@@ -5,47 +5,29 @@ from collections.abc import Sequence
 from .calls import Error, Event, Fault
 
 WRITES = {"write", "pwrite", "rwf_append", "sendfile_to", "copy_file_range"}
-BUFFERED = WRITES | {"store", "increment"}
+MAPPED_WRITES = {"store", "increment"}
 # EFAULT stands for SIGBUS.
 LOSSES = {Error("EIO"), Error("EFAULT")}
-
-
-def descriptor(event: Event) -> object:
-    """The descriptor or mapping that a call writes or flushes."""
-    return event.actor, event.call.arguments[2 if event.call.name == "copy_file_range" else 0]
-
-
-def safe_at(write: Event, events: Sequence[Event]) -> float:
-    """When a `close` or `fsync` put the write beyond the reach of a worker crash."""
-    flushes = (it for it in events if it.call.name in ("close", "fsync") and it.got is None)
-    own = (it for it in flushes if descriptor(it) == descriptor(write))
-    return min((it.ended for it in own if it.began >= write.ended), default=float("inf"))
 
 
 def reports_crash(event: Event, events: Sequence[Event], faults: Sequence[Fault]) -> bool:
     """Whether the result is an error that a crash of the program's own mount explains."""
     host = event.actor.host
 
-    def crashed_since(moment: float, until: float = event.ended) -> bool:
+    def crashed_since(moment: float) -> bool:
         crashes = (it for it in faults if it.kind == "crash" and it.target == host)
-        return any(it.began <= min(until, event.ended) and moment <= it.ended for it in crashes)
+        return any(it.began <= event.ended and moment <= it.ended for it in crashes)
 
-    writes = (it for it in events if it.actor.host == host and it.call.name in BUFFERED)
-    lost_writes = any(crashed_since(it.began, safe_at(it, events)) for it in writes)
     was_running = crashed_since(event.began)
-    if event.got == Error("EIO") and event.call.name == "unlock":
-        # A write lock also vouches for the files that other programs write on its mount.
-        own = (it for it in events if it.actor == event.actor and it.call.name == "lock")
-        if any(crashed_since(it.began) for it in own if "write" in str(it.call.arguments[2])):
-            return True
     if event.got in LOSSES:
         # Such an open is repeated after a crash, so its error reports a loss.
         only_opens = event.call.name == "open" and event.call.arguments[2] == "RDONLY"
-        return lost_writes or (was_running and not only_opens)
+        return was_running and not only_opens
     if event.got == Error("ECONNABORTED"):
         # The kernel keeps the error of a mapping's write for the next flush.
+        stores = (it for it in events if it.actor.host == host and it.call.name in MAPPED_WRITES)
         is_flush = event.call.name in ("msync", "fsync", "close", "unlock")
-        return was_running or (is_flush and lost_writes)
+        return was_running or (is_flush and any(crashed_since(it.began) for it in stores))
     # The kernel turns an error in a later part of a write into a short count.
     if event.call.name in WRITES and isinstance(event.got, int) and isinstance(event.expected, int):
         return 0 < event.got < event.expected and was_running

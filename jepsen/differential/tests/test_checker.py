@@ -31,24 +31,18 @@ class Checker(unittest.TestCase):
         granted = Event(B, call("lock", "f", "flock", "try-write"), Error("EAGAIN"), None, 4, 5)
         self.rejects_last([WRITE, granted], CRASH)
 
-    def test_an_error_needs_a_crash_of_its_own_mount_after_a_change(self):
-        self.assertIsNone(violation([WRITE, read(A, EIO)], CRASH))
-        self.rejects_last([read(A, EIO)], CRASH)
+    def test_an_error_needs_a_crash_of_its_own_mount_during_the_call(self):
+        self.assertIsNone(violation([WRITE, read(A, EIO, began=2)], CRASH))
         self.rejects_last([WRITE, read(B, EIO, began=2)], CRASH)
         for kind, began in (("upgrade", 2), ("crash", -2), ("crash", 6)):
-            self.rejects_last([WRITE, read(A, EIO)], [Fault(kind, "a", began, began + 1)])
+            self.rejects_last([WRITE, read(A, EIO, began=2)], [Fault(kind, "a", began, began + 1)])
 
-    def test_a_crash_loses_no_write_that_was_closed_or_synced(self):
-        for name in ("close", "fsync"):
-            flush = Event(A, call(name, "f"), None, None, 1, 1.5)
-            self.rejects_last([WRITE, flush, read(A, EIO)], CRASH)
-            reopen = Event(A, call("open", "f", "f", "RDONLY"), None, EIO, 2, 4)
-            self.rejects_last([WRITE, flush, reopen], CRASH)
-
-    def test_only_a_close_of_the_writer_between_its_write_and_the_crash_counts(self):
-        for actor, name, began in ((READER, "f", 1), (A, "g", 1), (A, "f", -1), (A, "f", 1.9)):
-            close = Event(actor, call("close", name), None, None, began, began + 0.5)
-            self.assertIsNone(violation([WRITE, close, read(A, EIO)], CRASH))
+    def test_a_crash_loses_no_write(self):
+        self.rejects_last([WRITE, read(A, EIO)], CRASH)
+        reopen = Event(A, call("open", "f", "f", "RDONLY"), None, EIO, 2, 4)
+        self.rejects_last([WRITE, reopen], CRASH)
+        for name in ("close", "fsync", "unlock"):
+            self.rejects_last([WRITE, Event(A, call(name, "f"), None, EIO, 4, 5)], CRASH)
 
     def test_a_crash_loses_no_namespace_operation(self):
         for made in (call("mkdir", "d"), call("open", "f", "f", "WRONLY|CREAT")):
@@ -82,8 +76,8 @@ class Checker(unittest.TestCase):
         self.rejects_last([WRITE, read(A, Error("ECONNABORTED"))], CRASH)
 
     def test_a_loss_is_silent_unless_a_writer_was_told(self):
-        self.assertIsNone(violation([WRITE, read(A, EIO), read(B, b"old")], CRASH))
-        self.rejects_last([WRITE, read(READER, EIO), read(B, b"old")], CRASH)
+        self.assertIsNone(violation([WRITE, read(A, EIO, began=2), read(B, b"old")], CRASH))
+        self.rejects_last([WRITE, read(READER, EIO, began=2), read(B, b"old")], CRASH)
 
     def test_the_report_shows_the_bytes_that_differ(self):
         text = difference(read(B, b"n\0\0"))

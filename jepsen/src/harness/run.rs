@@ -205,7 +205,6 @@ fn play(plan: &Plan, directory: &Path, played: &mut Played) -> io::Result<()> {
     std::thread::sleep(CALM);
     let mut rest = crew.dismiss();
     played.lag = scrapers.end()?;
-    site.comes_back(|site| site.accept_crash_losses());
 
     let mut end = End {
         is_calm: rest == Verdict::Valid,

@@ -426,17 +426,6 @@ impl Site {
         }
     }
 
-    /// Lets the checkers read what crashes have left of files. No program may be running any more,
-    /// because it would no longer learn of a loss.
-    pub(crate) fn accept_crash_losses(&self) {
-        for mount in self.mounts.iter().flatten() {
-            if mount.process.log().contains("has crashed") {
-                let line = format!("losses --clear {}", mount.path.display());
-                super::secrets::must(&self.cluster, &line);
-            }
-        }
-    }
-
     /// Unmounts, and looks at what is left: every node has the same, and the bucket has every byte that files need. Unless uploads were
     /// broken off, it has nothing else.
     pub(crate) fn examine(&mut self) -> Verdict {
