@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{Position, SessionId};
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -21,7 +21,6 @@ use crate::buffer::pieces::Pieces;
 use crate::buffer::shared::SharedBuffer;
 use crate::buffer::shared::facts::Facts;
 use crate::errno::Errno;
-use crate::journal::{Journal, Kind, Mark};
 use crate::ledger::{Flag, Ledger, Loss};
 use crate::staging::StagedRecord;
 
@@ -42,48 +41,9 @@ pub struct Inode {
     /// It may have a name outside the one parent that its record names, because of a hard link.
     pub(crate) is_linked: AtomicBool,
     /// Locked after `state`, never before.
-    pub(crate) promise: Mutex<Promise>,
-    /// Locked after `state`, never before.
-    pub(crate) mapping: Mutex<Mapping>,
-    /// It is set while data is neither committed nor staged, and changes only under the lock of `state`.
-    unsynced: Mutex<Option<Mark>>,
-    /// Locked after `state`, never before.
     extent_cache: Mutex<ExtentCache>,
     extent_memory: Arc<ExtentMemory>,
     budget: Arc<Budget>,
-}
-
-/// What has been promised about a file's dirty data. It changes under the inode's lock.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Promise {
-    /// The session and the scope whose reservation covers all of the data.
-    pub(crate) reservation: Option<(SessionId, u64)>,
-    /// No `close` or `fsync` has acknowledged any of it. This is false for staged data that an
-    /// earlier mount has left.
-    pub(crate) is_unacknowledged: bool,
-    /// Nothing has been written since a `close` returned early.
-    pub(crate) is_closed: bool,
-    /// A write without a reservation holds `changing`, and has the buffer to itself.
-    pub(crate) is_writing_through: bool,
-}
-
-/// What is known of mappings that outlive their descriptors.
-#[derive(Debug, Default)]
-pub(crate) struct Mapping {
-    /// The last `close` that may have left a mapping behind, or the last page that came after one.
-    pub(crate) closed_at: Option<Instant>,
-    /// The dirty data includes such a page.
-    has_data: bool,
-}
-
-impl Mapping {
-    /// Notes a write. `is_first`: the file had no dirty data.
-    pub(crate) fn written(&mut self, is_first: bool, is_mapped: bool) {
-        self.has_data &= !is_first;
-        if is_mapped && self.closed_at.is_some() {
-            (self.closed_at, self.has_data) = (Some(Instant::now()), true);
-        }
-    }
 }
 
 /// What the file's content is, as far as the server told.
@@ -223,35 +183,15 @@ impl Inode {
             changing: tokio::sync::Mutex::new(()),
             staging: tokio::sync::Mutex::new(()),
             is_linked: AtomicBool::default(),
-            promise: Mutex::default(),
-            mapping: Mutex::default(),
-            unsynced: Mutex::default(),
             extent_cache: Mutex::default(),
             extent_memory,
             budget,
         }
     }
 
-    /// Records in the journal that the file has data in the write buffer. The caller has locked the state.
-    pub(crate) fn mark_unsynced(&self, journal: &Journal) {
-        let mut unsynced = self.unsynced.lock();
-        unsynced.get_or_insert_with(|| journal.mark(Kind::Data, self.ino, 0));
-    }
-
-    /// Erases that record, because everything is committed, staged or in the ledger. The caller has
-    /// locked the state.
-    pub(crate) fn mark_synced(&self) {
-        *self.unsynced.lock() = None;
-    }
-
     /// Whether the file has staged records, or one may be being written. `state` is this inode's.
     pub(crate) fn has_records(&self, state: &InodeState) -> bool {
         !state.records.is_empty() || self.staging.try_lock().is_err()
-    }
-
-    /// Whether a mapping has written data that no `close` will flush. `state` is this inode's.
-    pub(crate) fn has_closed_mapped_data(&self, state: &InodeState) -> bool {
-        !state.pieces.is_empty() && self.mapping.lock().has_data
     }
 
     /// Frees the memory of what is in records. Not while something is being staged: its record may yet turn out to be of no use.
@@ -278,7 +218,7 @@ impl Inode {
     }
 }
 
-// Programs may rely on this. The journal mark, which hides it from the compiler, is only dropped.
+// Programs may rely on this, whatever its fields come to hide from the compiler.
 impl std::panic::UnwindSafe for Inode {}
 
 impl Drop for Inode {

@@ -103,6 +103,9 @@ struct Table {
     free: Mutex<(Vec<usize>, usize)>,
 }
 
+// The public types that contain a mark stay unwind safe. It is consistent after every store.
+impl std::panic::RefUnwindSafe for Table {}
+
 /// See the module. The default records nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Journal(Option<Arc<Table>>);

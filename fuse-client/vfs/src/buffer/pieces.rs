@@ -18,10 +18,12 @@ use bytes::Bytes;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 
 use self::piece::{Content, Piece};
+use super::promise::{Mapping, Promise};
 use super::runs::reaching;
 use super::shared::facts::Notes;
 use super::shared::index::Record;
 use super::tail::{Shift, Tail};
+use crate::journal::Mark;
 use crate::staging::{RecordFile, StagedRecord};
 
 /// What the kernel reads at least, and from multiples of it.
@@ -256,6 +258,10 @@ pub struct Pieces {
     passing: BTreeMap<u64, Passing>,
     pub(crate) tail: Tail,
     pub(crate) notes: Notes,
+    pub(crate) promise: Promise,
+    pub(crate) mapping: Mapping,
+    /// The file in the journal, while it has data that is neither committed nor staged.
+    unsynced: Option<Mark>,
 }
 
 /// Overwritten bytes that will be committed all the same.
@@ -295,6 +301,11 @@ impl Pieces {
     /// Nothing is waiting.
     pub fn is_empty(&self) -> bool {
         self.map.is_empty()
+    }
+
+    /// Whether a mapping has written data that no `close` will flush.
+    pub(crate) fn has_closed_mapped_data(&self) -> bool {
+        !self.is_empty() && self.mapping.has_data
     }
 
     /// Bytes held.

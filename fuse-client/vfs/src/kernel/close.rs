@@ -51,7 +51,7 @@ impl Kernel {
             return false;
         }
         // Such a close acknowledges nothing new.
-        if !file.is_writable || inode.promise.lock().is_closed {
+        if !file.is_writable || inode.lock().pieces.promise.is_closed {
             return true;
         }
         // The rename or `fsync` of a directory finds closed files by their recorded parent.

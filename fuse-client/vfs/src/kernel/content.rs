@@ -105,7 +105,7 @@ impl Kernel {
             if let Some(error) = state.lost().or(file.lost_lock()) {
                 return Err(error);
             }
-            if inode.promise.lock().is_writing_through && !is_through {
+            if state.pieces.promise.is_writing_through && !is_through {
                 return Ok(None);
             }
             // While data can't be stored, more of it would only be lost as well; sync and close try again. Mapped pages are
@@ -139,14 +139,14 @@ impl Kernel {
             if !self
                 .data
                 .reservations
-                .admit_write(inode, &state, length.into(), must_fit)
+                .admit_write(inode.ino, &mut state, length.into(), must_fit)
                 && attempt != Attempt::Unreserved
             {
                 return Ok(None);
             }
-            inode.mark_unsynced(&self.journal);
             if let Some(buffer) = self.cx.coherence.inodes.shared.get() {
                 state.pieces.share_in(buffer);
+                state.pieces.mark_unsynced(&self.journal, inode.ino);
             }
             let first = state.pieces.is_empty();
             let segment_bytes = self.cx.options.segment_bytes;
@@ -156,7 +156,7 @@ impl Kernel {
                 state.pieces.write(offset, data, segment_bytes as usize)
             };
             state.mtime = Some(self.cx.clock.now());
-            inode.mapping.lock().written(first, how.uid.is_none());
+            state.pieces.mapping.written(first, how.uid.is_none());
             if first || how.uid.is_some() {
                 state.writer = how.uid;
             }
@@ -280,10 +280,10 @@ impl Kernel {
             && self.cx.holds_write_lease(inode.ino)
             && data.reservations.reserve(inode).await
             && data.stager.stage_for_sync(inode).await?;
-        let _state = inode.lock();
+        let mut state = inode.lock();
         // Without a reservation, the file was flushed meanwhile and the dirty data is newer.
-        if is_staged && data.reservations.reservation_of(inode).is_some() {
-            inode.promise.lock().is_unacknowledged = false;
+        if is_staged && data.reservations.reservation_of(&state).is_some() {
+            state.pieces.promise.is_unacknowledged = false;
         }
         Ok(is_staged)
     }

@@ -442,7 +442,7 @@ impl Kernel {
             if file.is_writable && state.failure().is_some() {
                 state.writer_gave_up();
             }
-            !state.pieces.is_empty() && !inode.is_rejected(&state)
+            !state.pieces.is_empty() && !state.is_rejected()
         };
         if unsafe_data
             && self.close_flushes(&file)

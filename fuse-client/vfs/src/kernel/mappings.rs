@@ -26,7 +26,8 @@ impl Kernel {
             };
             let began = Instant::now();
             let mut closed = self.cx.coherence.inodes.all();
-            closed.retain(|it| it.ino != locked && it.mapping.lock().closed_at >= Some(since));
+            closed
+                .retain(|it| it.ino != locked && it.lock().pieces.mapping.closed_at >= Some(since));
             closed.retain(|it| !it.lock().unlinked);
             for inode in &closed {
                 let flushed = self.refresher.flush_mappings(inode.ino).await;
@@ -35,7 +36,7 @@ impl Kernel {
                     flushed?;
                 }
             }
-            closed.retain(|it| it.has_closed_mapped_data(&it.lock()));
+            closed.retain(|it| it.lock().pieces.has_closed_mapped_data());
             if !closed.is_empty() {
                 self.names.sync_files(closed).await?;
             }
@@ -47,7 +48,7 @@ impl Kernel {
     /// Notes the `close` of a descriptor that may leave a mapping behind.
     pub(super) fn note_close(&self, inode: &Inode) {
         if self.refresher.may_be_mapped(inode.ino) {
-            inode.mapping.lock().closed_at = Some(Instant::now());
+            inode.lock().pieces.mapping.closed_at = Some(Instant::now());
         }
     }
 

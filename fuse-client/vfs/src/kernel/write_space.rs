@@ -40,7 +40,7 @@ impl Kernel {
     ) -> BoxFuture<'a, FsResult<Option<u32>>> {
         Box::pin(async move {
             let (inode, must_fit) = (&file.inode, self.must_fit(how, data));
-            let promise = *inode.promise.lock();
+            let promise = inode.lock().pieces.promise;
             if promise.is_writing_through {
                 drop(cancel::point(inode.changing.lock()).await?);
                 return Ok(None);
@@ -89,10 +89,10 @@ impl Kernel {
         // Nobody else may flush or stage data that can still be taken back.
         let _changing = cancel::point(inode.changing.lock()).await?;
         let _staging = inode.staging.lock().await;
-        inode.promise.lock().is_writing_through = true;
+        inode.lock().pieces.promise.is_writing_through = true;
         scopeguard::defer! {
             self.data.settle(inode);
-            inode.promise.lock().is_writing_through = false;
+            inode.lock().pieces.promise.is_writing_through = false;
         }
         self.data.flush_locked(inode).await?;
         cancel::check()?;

@@ -128,7 +128,7 @@ impl Names {
         let tree = Scope::Tree(found.attr.ino);
         let (names, mut files) = (self.clone(), self.dirty_files(tree).await?);
         // No close has acknowledged this data. It would block renames until there is free space.
-        files.retain(|inode| !inode.is_rejected(&inode.lock()));
+        files.retain(|inode| !inode.lock().is_rejected());
         let committed = self
             .wait_for(async move { names.commit_files(files).await })
             .await?;

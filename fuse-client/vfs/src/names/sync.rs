@@ -136,7 +136,7 @@ impl Names {
         let mut closed = self.dirty_files(scope).await?;
         closed.retain(|inode| {
             let state = inode.lock();
-            state.handles == 0 || state.is_held_back() || inode.has_closed_mapped_data(&state)
+            state.handles == 0 || state.is_held_back() || state.pieces.has_closed_mapped_data()
         });
         let synced = self.sync_files(closed).await;
         let lost = self.report_losses(scope, Flag::FsyncParent).await;
@@ -190,7 +190,7 @@ impl Names {
     pub(crate) fn sync_files(&self, mut files: Vec<Arc<Inode>>) -> BoxFuture<'_, FsResult<()>> {
         Box::pin(async move {
             // Their `close` has reported that there is no space.
-            files.retain(|inode| !inode.is_abandoned(&inode.lock()));
+            files.retain(|inode| !inode.lock().is_abandoned());
             let unstaged = futures::stream::iter(files).map(|inode| async move {
                 (self.data.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
             });

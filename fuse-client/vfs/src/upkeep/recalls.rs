@@ -153,7 +153,7 @@ impl Upkeep {
     pub(super) fn unflushed(&self, ino: u64) -> Option<(Arc<Inode>, u64)> {
         let inode = self.cx.coherence.inodes.get(ino)?;
         let state = inode.lock();
-        let is_rejected = inode.is_rejected(&state);
+        let is_rejected = state.is_rejected();
         (!state.pieces.is_empty() && !is_rejected).then(|| (inode.clone(), state.pieces.bytes()))
     }
 

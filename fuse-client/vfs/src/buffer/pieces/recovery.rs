@@ -8,11 +8,23 @@ use crate::buffer::shared::SharedBuffer;
 use crate::buffer::shared::facts::{Facts, Notes};
 use crate::buffer::shared::heap::Contents;
 use crate::buffer::shared::index::{Found, Record};
+use crate::journal::{Journal, Kind};
 
 impl Pieces {
     /// Later writes go into `buffer`. They survive a crash once [`Self::publish`] has been called.
     pub(crate) fn share_in(&mut self, buffer: &SharedBuffer) {
         self.record.get_or_insert_with(|| buffer.record());
+    }
+
+    /// Lists the file in the journal, in case no worker can recover its data.
+    pub(crate) fn mark_unsynced(&mut self, journal: &Journal, ino: u64) {
+        self.unsynced
+            .get_or_insert_with(|| journal.mark(Kind::Data, ino, 0));
+    }
+
+    /// Ends that, because everything is staged. It also ends when the buffer is empty.
+    pub(crate) fn mark_staged(&mut self) {
+        self.unsynced = None;
     }
 
     pub(crate) fn is_shared(&self) -> bool {
@@ -27,8 +39,9 @@ impl Pieces {
     /// Tells the next worker `facts`, completed by what the buffer knows itself. A record without
     /// any content ends instead.
     pub(crate) fn publish(&mut self, facts: Facts) {
-        if self.is_empty() && !self.hides_staged() {
-            self.record = None;
+        if self.is_empty() {
+            self.unsynced = None;
+            self.record.take_if(|record| record.committed.is_empty());
         }
         let end = self.end();
         // Appends whose commit is in flight may move only if the next worker can learn its outcome.

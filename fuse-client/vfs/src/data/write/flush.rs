@@ -581,7 +581,7 @@ impl Data {
             base_seq: at_end.or(base.map(|base| base.data_seq)),
             known_seq: base.map(|base| base.known_seq),
             uid: state.writer,
-            reservation: self.reservations.reservation_of(file.inode),
+            reservation: self.reservations.reservation_of(&state),
         }
     }
 
@@ -643,7 +643,6 @@ impl Data {
             state.mtime = None;
             state.dirty_since = None;
             state.retry = None;
-            inode.mark_synced();
         } else {
             state.pieces.notes.stamp = self.cx.stamp();
         }
@@ -724,7 +723,7 @@ impl Data {
             }
         }
         // A write that waits for its commit takes its data back itself.
-        if inode.promise.lock().is_writing_through {
+        if inode.lock().pieces.promise.is_writing_through {
             return;
         }
         let budget = &self.cx.coherence.budget;
@@ -756,7 +755,6 @@ impl Data {
             }
             state.set_failure(None);
             state.dirty_since = None;
-            inode.mark_synced();
             if dirty.get(&inode.ino).is_some_and(|known| inode.is(known)) {
                 dirty.remove(inode.ino);
             }

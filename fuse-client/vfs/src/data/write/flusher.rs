@@ -166,7 +166,9 @@ impl Flusher {
                 let pressed = excess > 0 || too_many > 0;
                 excess = excess.saturating_sub(*bytes);
                 too_many = too_many.saturating_sub(1);
-                pressed || *age >= flush_age || *age >= closed_age && inode.promise.lock().is_closed
+                pressed
+                    || *age >= flush_age
+                    || *age >= closed_age && inode.lock().pieces.promise.is_closed
             })
             .map(|(_, bytes, inode)| (inode, bytes))
             .collect()
@@ -294,7 +296,7 @@ impl Data {
         let mut failed = self.flush_files(self.all_dirty()).await;
         // Their programs have been told, and nothing but free space would end a wait for them.
         let dirty = self.dirty.lock();
-        failed.retain(|ino| !dirty.get(ino).is_some_and(|it| it.is_abandoned(&it.lock())));
+        failed.retain(|ino| !dirty.get(ino).is_some_and(|it| it.lock().is_abandoned()));
         failed
     }
 

@@ -280,7 +280,9 @@ impl Recovery {
             .as_ref()
             .and_then(|(opened, at)| Some((opened.attr?, *at)));
         let mut state = inode.lock();
-        inode.mark_unsynced(&self.data.cx.coherence.journal());
+        state
+            .pieces
+            .mark_unsynced(&self.data.cx.coherence.journal(), inode.ino);
         state.pieces.cover_with(pieces);
         state.committed_beside |= state.pieces.hides_staged();
         if let Some(sent) = facts.notes.sent.filter(|_| has_appended) {
@@ -303,7 +305,7 @@ impl Recovery {
         state.is_late = facts.is_late;
         state.dirty_since = Some(Instant::now());
         state.early_closes += u64::from(facts.is_held_back);
-        let mut promise = inode.promise.lock();
+        let promise = &mut state.pieces.promise;
         promise.is_closed = facts.is_held_back && facts.notes.has_seen_close;
         promise.is_unacknowledged = !facts.is_held_back && facts.progress() != Progress::Staged;
         !state.pieces.is_empty()

@@ -62,8 +62,7 @@ impl LossLog {
         let is_in_memory_only = state.pieces.has_unsafe() || state.records.is_empty();
         // Its writer gets ENOSPC or EDQUOT, and a copy of each attempt would let it fill this disk
         // instead. Mapped pages have no writer who could be told.
-        let is_reported =
-            inode.is_rejected(state) && state.writer.is_some() && state.records.is_empty();
+        let is_reported = state.is_rejected() && state.writer.is_some() && state.records.is_empty();
         if is_in_memory_only && !is_reported && self.cx.options.staging.is_some() {
             state.pieces.visit(0..state.pieces.end(), |offset, seen| {
                 if let Seen::Bytes(bytes) = seen {

@@ -19,7 +19,7 @@ impl Data {
         }
         let mut state = inode.lock();
         // The file may have been flushed and written again since.
-        if state.pieces.is_empty() || self.reservations.reservation_of(inode).is_none() {
+        if state.pieces.is_empty() || self.reservations.reservation_of(&state).is_none() {
             return false;
         }
         // These appends have no certain offset before their commit.
@@ -27,7 +27,7 @@ impl Data {
             return false;
         }
         state.early_closes += 1;
-        let mut promise = inode.promise.lock();
+        let promise = &mut state.pieces.promise;
         (promise.is_closed, promise.is_unacknowledged) = (true, false);
         true
     }

@@ -100,7 +100,7 @@ impl Data {
     /// Returns `None` if the file was written since its promise, or its data exceeds one batch.
     fn begin_queued_commit(&self, inode: &Inode) -> FsResult<Option<v1::FileCommit>> {
         let mut state = inode.lock();
-        if !state.may_queue() || !state.is_sealed_inline() || !inode.promise.lock().is_closed {
+        if !state.may_queue() || !state.is_sealed_inline() || !state.pieces.promise.is_closed {
             return Ok(None);
         }
         let last = state.batches.last();
@@ -129,7 +129,7 @@ impl Data {
             base_seq: Some(state.base.data_seq),
             known_seq: Some(state.base.known_seq),
             uid: state.writer,
-            reservation: self.reservations.reservation_of(inode),
+            reservation: self.reservations.reservation_of(&state),
         }))
     }
 

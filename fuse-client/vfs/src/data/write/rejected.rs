@@ -6,16 +6,16 @@ use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::inode::{Inode, InodeState};
 
-impl Inode {
+impl InodeState {
     /// Whether the cluster has no space for the dirty data, none of which was acknowledged by a
-    /// `close` or an `fsync`. `state` is this inode's.
-    pub(crate) fn is_rejected(&self, state: &InodeState) -> bool {
-        state.is_refused() && self.promise.lock().is_unacknowledged
+    /// `close` or an `fsync`.
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.is_refused() && self.pieces.promise.is_unacknowledged
     }
 
     /// Whether the data is rejected and no program has the file open to try again.
-    pub(crate) fn is_abandoned(&self, state: &InodeState) -> bool {
-        state.handles == 0 && self.is_rejected(state)
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.handles == 0 && self.is_rejected()
     }
 }
 
@@ -28,7 +28,7 @@ impl Data {
             return;
         };
         let mut state = inode.lock();
-        if !inode.is_abandoned(&state) {
+        if !state.is_abandoned() {
             return;
         }
         state.pieces.clear();
@@ -56,7 +56,7 @@ impl Data {
     pub(crate) fn discard_abandoned(&self) {
         for inode in self.all_dirty() {
             let state = inode.lock();
-            if let Some(errno) = state.failure().filter(|_| inode.is_abandoned(&state)) {
+            if let Some(errno) = state.failure().filter(|_| state.is_abandoned()) {
                 drop(state);
                 self.give_over(&inode, Overtaken::Refused(errno));
                 self.settle(&inode);

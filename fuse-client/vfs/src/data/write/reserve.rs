@@ -66,8 +66,8 @@ impl Reservations {
     }
 
     /// The value of `FileCommit.reservation`.
-    pub(crate) fn reservation_of(&self, inode: &Inode) -> Option<u64> {
-        let (session, scope) = inode.promise.lock().reservation?;
+    pub(crate) fn reservation_of(&self, state: &InodeState) -> Option<u64> {
+        let (session, scope) = state.pieces.promise.reservation?;
         (session == self.cx.session.load().id()).then_some(scope)
     }
 
@@ -75,28 +75,32 @@ impl Reservations {
     /// without a reservation needs only if the write `must_fit`.
     pub(crate) fn admit_write(
         &self,
-        inode: &Inode,
-        state: &InodeState,
+        ino: u64,
+        state: &mut InodeState,
         bytes: u64,
         must_fit: bool,
     ) -> bool {
-        let (session, mut promise) = (self.cx.session.load().id(), inode.promise.lock());
+        let session = self.cx.session.load().id();
         if state.pieces.is_empty() {
-            let scope = self.cx.space.of(session).scope(inode.ino);
+            let scope = self.cx.space.of(session).scope(ino);
             let scope = scope.filter(|it| must_fit && !self.misses_limit(*it, state));
-            promise.reservation = scope.map(|scope| (session, scope));
-            promise.is_unacknowledged = true;
+            state.pieces.promise.reservation = scope.map(|scope| (session, scope));
+            state.pieces.promise.is_unacknowledged = true;
             self.cx.space.activity.notify_one();
         }
-        promise.is_closed = false;
+        state.pieces.promise.is_closed = false;
         // Spare space that was reserved before a limit was lowered is not for new writes.
         if must_fit && state.pieces.bytes() + bytes > state.quota_room {
             return false;
         }
-        promise.reservation.map_or(!must_fit, |(of, scope)| {
-            let mut ledger = self.cx.space.of(session);
-            of == session && ledger.scope(inode.ino) == Some(scope) && ledger.take(scope, bytes)
-        })
+        state
+            .pieces
+            .promise
+            .reservation
+            .map_or(!must_fit, |(of, scope)| {
+                let mut ledger = self.cx.space.of(session);
+                of == session && ledger.scope(ino) == Some(scope) && ledger.take(scope, bytes)
+            })
     }
 
     /// Whether the file has a limit that the ledger does not know: a new one, one of an older
@@ -202,13 +206,14 @@ impl Reservations {
     /// Does what [`Self::try_reserve`] can do without the cluster. The error is the number of
     /// bytes to ask for.
     fn cover(&self, session: &Session, inode: &Inode, more: u64) -> Result<Outcome, u64> {
-        let (session, state) = (session.id(), inode.lock());
+        let (session, mut state) = (session.id(), inode.lock());
         let is_clean = state.pieces.is_empty();
         if is_clean && more == 0 {
             return Ok(Outcome::Reserved);
         }
-        let mut promise = inode.promise.lock();
-        let current = promise
+        let current = state
+            .pieces
+            .promise
             .reservation
             .filter(|(of, _)| *of == session && !is_clean);
         if current.is_some() && more == 0 {
@@ -227,7 +232,7 @@ impl Reservations {
         let uncovered = if current.is_some() { 0 } else { dirty };
         match scope {
             Some(scope) if ledger.has(scope, uncovered + more) && ledger.take(scope, uncovered) => {
-                promise.reservation = Some((session, scope));
+                state.pieces.promise.reservation = Some((session, scope));
                 Ok(Outcome::Reserved)
             }
             _ => Err(uncovered + more),
@@ -241,7 +246,7 @@ impl Reservations {
         let mut in_use = self.cx.space.of(session).unexpired();
         for inode in self.cx.coherence.inodes.all() {
             let state = inode.lock();
-            if let Some((of, scope)) = inode.promise.lock().reservation
+            if let Some((of, scope)) = state.pieces.promise.reservation
                 && of == session
                 && scope != SCOPE_UNLIMITED
                 && !state.pieces.is_empty()

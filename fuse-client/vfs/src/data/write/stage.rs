@@ -249,7 +249,7 @@ impl Stager {
             self.storage.remove_loose_records(&mut state);
             state.staged_at = Some(Instant::now());
             if !state.is_unsafe() {
-                inode.mark_synced();
+                state.pieces.mark_staged();
             }
             return Ok(Next::Done);
         }
