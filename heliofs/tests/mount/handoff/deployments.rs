@@ -115,6 +115,32 @@ fn staged_data_and_the_disk_cache_pass_to_the_next_worker() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn unsynced_writes_survive_a_crash_after_a_planned_promotion() {
+    let source = cluster();
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, VOLUME);
+    let mount = Mount::of(
+        &source,
+        VOLUME,
+        &["--follow-promotion", "--flush-age", "60s"],
+    );
+    let mut log = File::create_new(mount.join("log")).unwrap();
+    log.write_all(b"before ").unwrap();
+    mirror
+        .run(&["mirror", "promote", &mirror.volume_url(VOLUME)])
+        .success();
+    fs::write(mount.join("followed"), "").unwrap();
+    log.write_all(b"after").unwrap();
+    mount.crash_worker();
+    log.sync_all().unwrap();
+    assert_eq!(
+        fs::read(mirror.mount(VOLUME).join("log")).unwrap(),
+        b"before after"
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_of_a_mirror_is_upgraded_before_and_after_its_promotion() {
     let mut source = cluster();
     let writer = source.mount(VOLUME);

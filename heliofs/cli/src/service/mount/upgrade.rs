@@ -90,13 +90,17 @@ impl Upgrader {
     ) -> Infallible {
         let mut looks = tokio::time::interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut reconnect = next_reconnect(mounted);
         loop {
             let pending = tokio::select! {
                 biased;
                 () = mounted.unmounted() => break,
                 Some(pending) = requests.recv() => Some(pending),
                 _ = looks.tick() => None,
+                // After a promotion, the next worker needs the new region to continue the session.
+                () = reconnect => None,
             };
+            reconnect = next_reconnect(mounted);
             self.report_identity(mounted).await;
             let asked = pending.as_ref().map(|it| it.request.clone());
             let Some(request) = asked.or_else(|| self.automatic_request()) else {
@@ -238,6 +242,18 @@ async fn reject(requests: &mut mpsc::Receiver<PendingUpgrade>, why: &str) -> Inf
         pending.respond(Err(Failure::new(why))).await;
     }
     std::future::pending().await
+}
+
+/// Ends when the mount's current session has connected again, and never if it ends instead.
+fn next_reconnect(mounted: &Mounted) -> impl Future<Output = ()> + use<> {
+    let session = mounted.fs().session();
+    let known = session.welcome();
+    async move {
+        session.welcome_outdated(&known).await;
+        if std::sync::Arc::ptr_eq(&session.welcome(), &known) {
+            std::future::pending().await
+        }
+    }
 }
 
 #[cfg(test)]
