@@ -14,7 +14,14 @@ from random import Random
 
 from .calls import Event, Fault
 from .checker import recovered_late, violation
-from .cluster import CONTAINED, Attach, Cluster, ClusterError, mount_directly, revocations
+from .cluster import (
+    CONTAINED,
+    Attach,
+    Cluster,
+    ClusterError,
+    mount_directly,
+    revocations,
+)
 from .pods import publish
 from .program import Hung
 from .report import difference, timeline
