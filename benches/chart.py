@@ -9,7 +9,7 @@ from pathlib import Path
 
 # The legend and the colour of each system.
 SERIES = {
-    "heliofs": ("heliofs with --deferred", "#0969da"),
+    "heliofs": ("heliofs, default options", "#0969da"),
     "tuned": ("JuiceFS with --writeback and 60 s caches", "#afb8c1"),
 }
 WIDTH, LEFT, TOP, ROW, BAR, LONGEST = 800, 270, 68, 32, 12, 480
