@@ -8,13 +8,11 @@ import argparse
 import os
 import random
 import shlex
-import shutil
-import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
-from differential.__main__ import JEPSEN, some_of
+from differential.__main__ import some_of
+from differential.lab import run_in_lab
 from differential.runner import say
 
 from .plan import FAULTS
@@ -70,32 +68,12 @@ def run_inside(options: argparse.Namespace) -> int:
     return 0 if runner.run() else 1
 
 
-def run_in_lab(options: argparse.Namespace) -> int:
-    say(f"database workload with seed {options.seed} on Linux {os.uname().release}")
-    # The shared memory of a server that is killed ends with the IPC namespace.
-    command = ["unshare", "--ipc", "env", f"PYTHONPATH={JEPSEN}", sys.executable]
-    command += ["-m", "databases", "--inside", f"--seed={options.seed}", *sys.argv[1:]]
-    with tempfile.TemporaryDirectory(prefix="heliofs-databases-") as work:
-        status = subprocess.run(
-            [JEPSEN / "histories/lab/run", work],
-            input=f"{shlex.join(command)}\n".encode(),
-            env=os.environ | {"HELIOFS": str(options.program)},
-            check=False,
-        ).returncode
-        if status == 0:
-            say(f"seed {options.seed} passed")
-            return 0
-        options.dir.mkdir(parents=True, exist_ok=True)
-        kept = tempfile.mkdtemp(prefix=f"seed-{options.seed}-", dir=options.dir)
-        for file in (*Path(work).glob("*.log"), *Path(work).glob("*.calls")):
-            shutil.copy(file, kept)
-    say(f"seed {options.seed} failed; the requests and logs are in {kept}")
-    return status
-
-
 if __name__ == "__main__":
     try:
         parsed = parse_options()
-        sys.exit(run_inside(parsed) if parsed.inside else run_in_lab(parsed))
+        if parsed.inside:
+            sys.exit(run_inside(parsed))
+        # The shared memory of a server that is killed ends with the IPC namespace.
+        sys.exit(run_in_lab("databases", parsed, ["unshare", "--ipc"]))
     except KeyboardInterrupt:
         sys.exit(130)

@@ -8,17 +8,14 @@ import os
 import random
 import shlex
 import shutil
-import subprocess
 import sys
-import tempfile
 from collections.abc import Callable, Collection
 from pathlib import Path
 
 from .cluster import ClusterError
+from .lab import run_in_lab
 from .runner import FAULTS, MOUNT_FAULTS, Runner, Settings, say
 from .scenes import SCENES
-
-JEPSEN = Path(__file__).resolve().parent.parent
 
 
 def some_of(known: Collection[str]) -> Callable[[str], list[str]]:
@@ -94,31 +91,9 @@ def run_inside(options: argparse.Namespace) -> int:
     return 0 if runner.run() else 1
 
 
-def run_in_lab(options: argparse.Namespace) -> int:
-    say(f"differential workload with seed {options.seed} on Linux {os.uname().release}")
-    command = ["env", f"PYTHONPATH={JEPSEN}", sys.executable, "-m", "differential", "--inside"]
-    command += [f"--seed={options.seed}", *sys.argv[1:]]
-    with tempfile.TemporaryDirectory(prefix="heliofs-differential-") as work:
-        status = subprocess.run(
-            [JEPSEN / "histories/lab/run", work],
-            input=f"{shlex.join(command)}\n".encode(),
-            env=os.environ | {"HELIOFS": str(options.program)},
-            check=False,
-        ).returncode
-        if status == 0:
-            say(f"seed {options.seed} passed")
-            return 0
-        options.dir.mkdir(parents=True, exist_ok=True)
-        kept = tempfile.mkdtemp(prefix=f"seed-{options.seed}-", dir=options.dir)
-        for file in (*Path(work).glob("*.log"), *Path(work).glob("*.calls")):
-            shutil.copy(file, kept)
-    say(f"seed {options.seed} failed; the calls and logs are in {kept}")
-    return status
-
-
 if __name__ == "__main__":
     try:
         parsed = parse_options()
-        sys.exit(run_inside(parsed) if parsed.inside else run_in_lab(parsed))
+        sys.exit(run_inside(parsed) if parsed.inside else run_in_lab("differential", parsed))
     except KeyboardInterrupt:
         sys.exit(130)
