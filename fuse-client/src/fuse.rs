@@ -625,7 +625,7 @@ impl Filesystem for Adapter {
             }
         };
         if flags.0 & libc::O_DSYNC != 0 {
-            file.syncs_writes.store(true, Ordering::Relaxed);
+            file.note_synchronous_write();
         }
         let how = WriteHow {
             offset,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-pub use heliofs_vfs::handoff::{BufferFiles, KERNEL_CACHES_FOR, Snapshot};
+pub use heliofs_vfs::handoff::{Crashed, KERNEL_CACHES_FOR, SharedState, Snapshot, inodes_at_risk};
 use heliofs_vfs::shutdown::{Unstored, listed};
 use meta_client::{ClientError, SessionState};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};

@@ -3,7 +3,6 @@
 //! - [`extents`]: where the committed bytes are stored
 //! - [`pieces`]: the uncommitted bytes of one file
 //! - `tail`: which of them were appended
-//! - `promise`: what programs have been told about them
 //! - `shared`: the memory in which they outlive a crash of the worker
 //! - `fence`: which of them do not outlive a lost session
 //! - [`batches`]: the pieces that are being uploaded or wait for their commit
@@ -15,7 +14,6 @@ pub mod budget;
 pub mod extents;
 pub(crate) mod fence;
 pub mod pieces;
-pub(crate) mod promise;
 mod runs;
 pub(crate) mod shared;
 pub mod stored;

@@ -60,8 +60,8 @@ use crate::deferred::ahead::Ahead;
 use crate::dir_handle::DirHandle;
 use crate::inode::{InodeTable, Privileges};
 use crate::invalidation::Device;
-use crate::journal::Journal;
 use crate::ledger::Ledger;
+use crate::log::Log;
 use crate::meta_cache::{MetaCache, position_of};
 use crate::nameless::Nameless;
 use crate::notices::{Notices, Outdated};
@@ -168,7 +168,7 @@ pub struct Coherence {
     told: Mutex<Told>,
     pub(crate) dentries: Arc<SharedDentries>,
     /// Only a mount with a keeper has one.
-    pub(crate) journal: OnceLock<Journal>,
+    pub(crate) log: OnceLock<Log>,
     /// The directory that is mounted, if it is not the volume's root.
     root: OnceLock<u64>,
     /// False for a file system that is used without a mount.
@@ -215,7 +215,7 @@ impl Coherence {
             gate: RwLock::new(()),
             told: Mutex::new(Told::new(Instant::now())),
             dentries: Arc::default(),
-            journal: OnceLock::new(),
+            log: OnceLock::new(),
             root: OnceLock::new(),
             has_kernel: AtomicBool::new(false),
             unnamed: Mutex::new(LruCache::new(UNNAMED_MAX)),
@@ -227,8 +227,8 @@ impl Coherence {
         })
     }
 
-    pub(crate) fn journal(&self) -> Journal {
-        self.journal.get().cloned().unwrap_or_default()
+    pub(crate) fn log(&self) -> Log {
+        self.log.get().cloned().unwrap_or_default()
     }
 
     /// Makes a directory the root of the mount. Only the first call counts.
@@ -624,7 +624,7 @@ impl Watcher for Coherence {
             if invalidation.untracked {
                 inode.suspend_content();
             }
-            let mut state = inode.lock();
+            let mut state = inode.state();
             if invalidation.content {
                 state.invalidate_content(at);
             }
@@ -634,7 +634,9 @@ impl Watcher for Coherence {
                 drops_pages |= state.content.is_none() && !invalidation.untracked;
                 state.privileges = Privileges::Unknown;
                 // If it was refused, perhaps nobody needs it any more.
-                state.retry = state.retry.filter(|_| !state.is_refused());
+                if state.data.health.is_refused() {
+                    state.data.health.stop_waiting();
+                }
             }
             drop(state);
             if invalidation.untracked {

@@ -130,7 +130,7 @@ impl Context {
         if attr.kind() == v1::FileKind::File
             && let Some(inode) = self.coherence.inodes.get(attr.ino)
         {
-            inode.lock().saw(attr, at, own_content);
+            inode.state().saw(attr, at, own_content);
         }
     }
 
@@ -147,7 +147,7 @@ impl Context {
             return shown;
         }
         if let Some(inode) = self.coherence.inodes.get(attr.ino) {
-            inode.lock().overlay(&mut shown);
+            inode.state().overlay(&mut shown);
         }
         if shown.size == 0 {
             // A batch may have taken the file's first data out of the buffer between the two looks.

@@ -27,7 +27,7 @@ use self::write::reserve::Reservations;
 use self::write::stage::Stager;
 use self::write::upload::Uploader;
 use crate::context::Context;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 use crate::outbox::Outbox;
 use crate::staging::Staging;
 
@@ -109,8 +109,8 @@ impl Data {
         let Some(inode) = self.cx.coherence.inodes.get(ino) else {
             return;
         };
-        let mut state = inode.lock();
-        if !self.cx.holds_write_lease(ino) && !state.is_refused() {
+        let mut state = inode.state();
+        if !self.cx.holds_write_lease(ino) && !state.data.health.is_refused() {
             return;
         }
         if state.handles > 0 {
@@ -124,19 +124,18 @@ impl Data {
     }
 
     /// Of a file without names that nobody has open; nobody can open it afterwards.
-    pub(crate) fn drop_unstored(&self, ino: u64, state: &mut InodeState) {
-        if self.cx.coherence.dentries.pins.has(ino) && !state.is_refused() {
+    pub(crate) fn drop_unstored(&self, ino: u64, state: &mut FileState) {
+        if self.cx.coherence.dentries.pins.has(ino) && !state.data.health.is_refused() {
             return;
         }
-        if !state.pieces.is_empty() {
+        if !state.data.is_empty() {
             let mut dropped = self.dropped.lock();
             if dropped.len() == DROPPED_MAX {
                 dropped.pop_front();
             }
             dropped.push_back(ino);
         }
-        state.pieces.clear();
-        state.batches.clear();
+        state.data.discard();
     }
 
     pub(crate) fn has_dropped(&self, ino: u64) -> bool {
@@ -151,8 +150,8 @@ impl Data {
     pub(crate) fn holds(&self, ino: u64) -> bool {
         let inode = self.dirty.lock().get(&ino).cloned();
         inode.is_some_and(|inode| {
-            let state = inode.lock();
-            state.lost().is_none() && !state.pieces.is_empty()
+            let state = inode.state();
+            state.data.health.lost().is_none() && !state.data.is_empty()
         })
     }
 
@@ -160,9 +159,9 @@ impl Data {
     pub(crate) fn held_since(&self, began: Instant) -> Vec<u64> {
         let dirty = self.dirty.lock();
         let held = dirty.values().filter(|inode| {
-            let state = inode.lock();
-            let is_older = state.dirty_since.is_none_or(|since| since <= began);
-            is_older && !state.pieces.is_empty()
+            let state = inode.state();
+            let is_older = state.data.since().is_none_or(|since| since <= began);
+            is_older && !state.data.is_empty()
         });
         held.map(|inode| inode.ino).collect()
     }

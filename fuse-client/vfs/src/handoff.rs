@@ -1,5 +1,8 @@
 //! Passes a mounted file system to another process, by plan or after a crash. It is not a stable API.
 //!
+//! Both ways replay the worker's log. A paused worker does that itself and sends the result as a
+//! [`Snapshot`], which all releases read. After a crash, its successor does it.
+//!
 //! Caches are not passed on. Instead, the kernel is not allowed to cache names and attributes during
 //! the [`KERNEL_CACHES_FOR`] before a hand-off, and a successor waits as long after a crash. So the
 //! successor never has to revoke an entry that it does not know. Open directories are not passed on
@@ -7,31 +10,33 @@
 
 mod losses;
 mod recovery;
+mod replay;
 mod session;
 mod slots;
 mod snapshot;
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
 use meta_client::{ClientError, SessionState};
 
-pub use self::recovery::Recovery;
-pub(crate) use self::session::{LockOwner, record_session};
+pub use self::recovery::{Crashed, Recovery, inodes_at_risk};
+pub(crate) use self::replay::Replay;
+pub(crate) use self::session::record_session;
 pub use self::slots::{Slot, Slots};
-pub(crate) use self::snapshot::OpenFile;
 use self::snapshot::SavedInode;
 pub use self::snapshot::Snapshot;
-pub use crate::buffer::shared::BufferFiles;
+use crate::buffer::shared::SharedBuffer;
 use crate::coherence::Coherence;
-use crate::deferred::log::Log;
+use crate::deferred::log::QueueLog;
 use crate::errno::Errno;
 use crate::fs::Fs;
 use crate::inode::Trouble;
-use crate::journal::{self, Journal, Marks};
+use crate::log::Log;
 use crate::types::KERNEL_LIFETIME_MAX;
 
 /// How long the kernel may use a name or an attribute after the reply. It starts the timeout only
@@ -41,30 +46,43 @@ pub const KERNEL_CACHES_FOR: Duration =
 
 /// The first file handle of a mount's n-th process. The kernel never gets a number twice.
 pub fn first_handle(generation: u64) -> u64 {
-    // 2^42 handles last four years at 35,000 opens per second. The journal has 56 bits for the
-    // number, so generations wrap around after 16,384 processes.
+    // 2^42 handles last four years at 35,000 opens per second. Earlier releases have 56 bits for
+    // the number, so generations wrap around after 16,384 processes.
     ((generation % (1 << 14)) << 42) + 1
 }
 
-impl Snapshot {
-    /// What is left after a crash.
-    ///
-    /// Errors: the journal cannot be trusted, so the mount must not continue.
-    pub fn after_crash(journal: &File) -> io::Result<Self> {
-        Ok(Self::of_facts(&journal::read(journal)?))
-    }
+/// The shared memory through which another process can continue a worker.
+#[derive(Debug)]
+pub struct SharedState {
+    /// Has everything but the bytes of the write buffer.
+    pub log: File,
+    /// Has those bytes.
+    pub heap: File,
 }
 
 impl Coherence {
-    /// Starts the crash journal, before the file system starts. Returns the file that has it.
+    /// Puts the log and the write buffer into shared memory, before the file system starts.
+    ///
+    /// Errors: no memory or file descriptor is left.
     #[doc(hidden)]
-    pub fn keep_journal(&self) -> io::Result<File> {
-        let (journal, file) = Journal::create()?;
-        let journal = self.journal.get_or_init(|| journal);
-        let mut ahead = self.ahead.lock();
-        ahead.queue.marks = Marks::of(journal);
-        self.ledger.keep_journal(journal);
+    pub fn share_state(&self) -> io::Result<SharedState> {
+        let log = self.keep_log()?;
+        let (buffer, heap) = SharedBuffer::create(self.budget.bytes_max(), &self.log())?;
+        self.inodes.shared.get_or_init(|| Arc::new(buffer));
+        Ok(SharedState { log, heap })
+    }
+
+    fn keep_log(&self) -> io::Result<File> {
+        let (log, file) = Log::create()?;
+        self.ledger.keep_log(self.log.get_or_init(|| log));
         Ok(file)
+    }
+
+    /// Calls `observer` before each change of the log and after each transition of a dirty file, so
+    /// that a simulator can crash the worker there. It must not use the client.
+    #[doc(hidden)]
+    pub fn observe_transitions(&self, observer: Box<dyn Fn() + Send + Sync>) {
+        self.log().observe_with(observer);
     }
 }
 
@@ -85,24 +103,12 @@ impl HandOff<'_> {
         self.0.cx.is_uncached.store(!allowed, Ordering::SeqCst);
     }
 
-    /// Starts to record the session and its locks, before the first request. Returns the file for
-    /// [`Snapshot::continue_session`].
-    ///
-    /// Errors: no memory or file descriptor is left.
-    pub fn record_session(self) -> io::Result<File> {
-        let (slots, file) = Slots::create()?;
-        self.0.kernel.record_locks(slots);
-        Ok(file)
-    }
-
-    /// Starts to record the deferred operations, before the first request. Returns the file for
-    /// [`Snapshot::for_recovery`].
-    ///
-    /// Errors: no memory or file descriptor is left.
-    pub fn record_operations(self) -> io::Result<File> {
-        let (log, file) = Log::create(self.0.session().mount())?;
-        self.0.cx.coherence.ahead.lock().queue.keep_log(log);
-        Ok(file)
+    /// Adds the session, its locks and the deferred operations to the log, before the first request.
+    pub fn complete_log(self) {
+        let (session, coherence) = (self.0.session(), &self.0.cx.coherence);
+        record_session(&session, &coherence.log());
+        let operations = QueueLog::new(&coherence.log(), session.mount());
+        coherence.ahead.lock().queue.keep_log(operations);
     }
 
     /// While this is set, blocked lock calls leave the leader's queue, and new lock and unlock
@@ -127,7 +133,8 @@ impl HandOff<'_> {
         let returned = ahead.until(|it| (it.is_idle() && it.returning().is_empty()).then_some(()));
         returned.await;
         let session = self.0.session().suspend().await?;
-        Ok((session, self.snapshot()))
+        let incomplete = |error: io::Error| ClientError::Invalid(error.to_string());
+        Ok((session, self.snapshot().map_err(incomplete)?))
     }
 
     /// Continues after [`HandOff::suspend`].
@@ -135,7 +142,8 @@ impl HandOff<'_> {
         self.0.session().unsuspend();
     }
 
-    fn snapshot(self) -> Snapshot {
+    /// The replay of the log, and hints that a successor can do without after a crash.
+    fn snapshot(self) -> io::Result<Snapshot> {
         let (fs, coherence) = (self.0, &self.0.cx.coherence);
         let with_loss = |ino, trouble: Option<Trouble>| SavedInode {
             ino,
@@ -144,27 +152,26 @@ impl HandOff<'_> {
             ..SavedInode::default()
         };
         let open = coherence.inodes.all().into_iter().map(|inode| {
-            let state = inode.lock();
+            let state = inode.state();
             SavedInode {
                 is_unlinked: state.unlinked,
                 is_linked: inode.is_linked.load(Ordering::Relaxed),
                 changed_at: Some(state.changed_at.into()),
-                ..with_loss(inode.ino, state.trouble)
+                ..with_loss(inode.ino, state.data.health.trouble())
             }
         });
         let reserved = fs.cx.space.of(fs.session().id()).reserved.clone();
         let mut snapshot = Snapshot {
-            files: fs.kernel.save_files(),
             inodes: open.collect(),
             dropped: fs.data.dropped.lock().iter().copied().collect(),
             nameless: coherence.nameless.all(),
             has_reservations: reserved.is_none_or(|scopes| !scopes.is_empty()),
-            ..Snapshot::default()
+            ..Replay::of(coherence.log().contents()?).snapshot
         };
         let ahead = coherence.ahead.lock();
         snapshot.has_reservations |= ahead.inodes_due().is_some();
-        snapshot.save_ledger(&coherence.ledger);
-        snapshot
+        snapshot.repeat_ledger();
+        Ok(snapshot)
     }
 
     /// Continues from `snapshot`, before the first request. The session has its opens already.
@@ -183,7 +190,7 @@ impl HandOff<'_> {
         snapshot.restore_ledger(&coherence.ledger);
         for (ino, loss) in coherence.ledger.all() {
             if let (Some(inode), Some(trouble)) = (coherence.inodes.get(ino), Trouble::of(loss)) {
-                inode.lock().trouble = Some(trouble);
+                inode.state().data.health.lose(Some(trouble));
             }
         }
         for saved in &snapshot.inodes {
@@ -191,7 +198,7 @@ impl HandOff<'_> {
                 continue;
             };
             inode.is_linked.store(saved.is_linked, Ordering::Relaxed);
-            let mut state = inode.lock();
+            let mut state = inode.state();
             state.unlinked = saved.is_unlinked;
             state.changed_at = saved.changed_at.map(Position::from).unwrap_or_default();
         }

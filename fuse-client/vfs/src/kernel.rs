@@ -22,6 +22,7 @@ mod reopen;
 mod tmpfile;
 pub(crate) mod write_space;
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,8 +35,8 @@ use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
 use crate::handles::Handles;
-use crate::journal::{Journal, Marks};
 use crate::ledger::Flag;
+use crate::log::Log;
 use crate::names::Names;
 use crate::outbox::Outbox;
 use crate::types::{Entry, KERNEL_LIFETIME_MAX};
@@ -64,14 +65,14 @@ pub(crate) struct Kernel {
     pub(crate) lock_waits: lock_waits::LockWaits,
     locked_ranges: locked_ranges::LockedRanges,
     pub(crate) refresher: Arc<refresh::Refresher>,
-    journal: Journal,
-    /// The inodes that the journal lists as locked.
-    locked: Mutex<Marks>,
+    log: Log,
+    /// The [users](crate::buffer::fence::Fence::users) of each inode that the session has locked.
+    lockers: Mutex<HashMap<u64, HashSet<Option<u32>>>>,
 }
 
 impl Kernel {
     pub(crate) fn new(names: &Arc<Names>) -> Arc<Self> {
-        let journal = names.cx.coherence.journal();
+        let log = names.cx.coherence.log();
         Arc::new(Self {
             cx: names.cx.clone(),
             outbox: names.outbox.clone(),
@@ -81,12 +82,12 @@ impl Kernel {
             adoption: tokio::sync::RwLock::new(()),
             moves: moves::Moves::new(names.cx.coherence.clone()),
             sent_back: SentBack::default(),
-            locks: lock::FileLocks::default(),
+            locks: lock::FileLocks::new(&log),
             lock_waits: lock_waits::LockWaits::default(),
             locked_ranges: locked_ranges::LockedRanges::default(),
             refresher: refresh::Refresher::new(names),
-            locked: Mutex::new(Marks::of(&journal)),
-            journal,
+            lockers: Mutex::default(),
+            log,
         })
     }
 

@@ -1,7 +1,7 @@
 //! The one record of the acknowledged changes that this client has lost. Pure.
 //!
 //! Each affected inode has one [`Loss`], which says which calls still have to report it. Every
-//! entry is mirrored in the crash journal and passed on in a hand-off. `docs/guide/losses.md` gives
+//! entry is also in the log, which the next worker replays. `docs/guide/losses.md` gives
 //! the rule as programs see it.
 //!
 //! - `loss`: what each kind of loss makes fail
@@ -26,7 +26,7 @@ use self::names::LostNames;
 use self::sources::Sources;
 use crate::cause::Cause;
 use crate::errno::Errno;
-use crate::journal::{Journal, Kind, Mark};
+use crate::log::{Entry, Log, Record, SavedLoss, Uncreated};
 
 /// See the module. No other lock is taken under its own, so it can be used under any.
 #[derive(Debug, Default)]
@@ -38,17 +38,17 @@ pub(crate) struct Ledger {
 
 #[derive(Debug, Default)]
 struct State {
-    journal: Journal,
-    losses: BTreeMap<u64, (Loss, Mark)>,
+    log: Log,
+    losses: BTreeMap<u64, (Loss, Entry)>,
     /// The directories and names that inodes were to have whose creation was rejected.
-    uncreated: HashMap<u64, (u64, Bytes)>,
+    uncreated: HashMap<u64, ((u64, Bytes), Entry)>,
     names: LostNames,
     sources: Sources,
 }
 
 impl Ledger {
-    pub(crate) fn keep_journal(&self, journal: &Journal) {
-        self.state.lock().journal = journal.clone();
+    pub(crate) fn keep_log(&self, log: &Log) {
+        self.state.lock().log = log.clone();
     }
 
     fn in_use(&self) -> Option<MutexGuard<'_, State>> {
@@ -63,21 +63,21 @@ impl Ledger {
 
     /// Adds a loss to those that the inode has.
     pub(crate) fn record(&self, ino: u64, loss: Loss) {
-        let mut state = self.begin_use();
-        let earlier = state.losses.get(&ino);
-        let loss = earlier.map_or(loss, |(earlier, _)| earlier.followed_by(loss));
-        let mark = state.journal.mark(Kind::Loss, ino, loss.encode());
-        state.losses.insert(ino, (loss, mark));
+        let State { log, losses, .. } = &mut *self.begin_use();
+        let (known, entry) = losses.entry(ino).or_insert_with(|| (loss, log.entry()));
+        *known = known.followed_by(loss);
+        entry.set(Record::Loss(SavedLoss::of(ino, *known)));
     }
 
     /// Changes an entry, and returns what it was before. One without flags is removed.
     fn update(&self, ino: u64, change: impl FnOnce(Loss) -> Loss) -> Option<Loss> {
         let mut state = self.in_use()?;
-        let (loss, mark) = state.losses.get_mut(&ino)?;
+        let (loss, entry) = state.losses.get_mut(&ino)?;
         let before = std::mem::replace(loss, change(*loss));
-        mark.change(Kind::Loss, loss.encode());
         if loss.is_over() {
             state.losses.remove(&ino);
+        } else if *loss != before {
+            entry.set(Record::Loss(SavedLoss::of(ino, *loss)));
         }
         Some(before)
     }
@@ -163,16 +163,24 @@ impl Ledger {
     /// The inode, whose loss is recorded, was to have this name. The cluster cannot tell its path.
     pub(crate) fn not_created(&self, ino: u64, name: (u64, Bytes)) {
         self.update(ino, |loss| loss.with(&[Flag::Uncreated]));
-        self.state.lock().uncreated.insert(ino, name);
+        let mut state = self.state.lock();
+        let entry = state.log.add(Record::Uncreated(Uncreated {
+            ino,
+            parent: name.0,
+            name: name.1.clone(),
+        }));
+        state.uncreated.insert(ino, (name, entry));
     }
 
     pub(crate) fn uncreated(&self) -> HashMap<u64, (u64, Bytes)> {
-        self.state.lock().uncreated.clone()
+        let state = self.state.lock();
+        let names = state.uncreated.iter();
+        names.map(|(ino, (name, _))| (*ino, name.clone())).collect()
     }
 
     pub(crate) fn record_name(&self, name: LostName) {
         let state = &mut *self.begin_use();
-        state.names.record(name, &state.journal);
+        state.names.record(name, &state.log);
     }
 
     pub(crate) fn names(&self) -> Vec<LostName> {

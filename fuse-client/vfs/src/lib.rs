@@ -32,9 +32,9 @@ pub mod handles;
 pub mod handoff;
 pub mod inode;
 mod invalidation;
-mod journal;
 mod kernel;
 mod ledger;
+mod log;
 #[doc(hidden)]
 pub mod losses;
 pub mod meta_cache;
@@ -48,6 +48,7 @@ pub mod shutdown;
 mod space;
 mod staging;
 mod types;
+mod unflushed;
 mod unstored;
 mod upkeep;
 mod waste;

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use futures::future::BoxFuture;
 
 use crate::cause::Cause;
-use crate::data::handle::{FileHandle, NO_UPDATER};
+use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
 use crate::ledger::{Flag, Ledger, Loss};
+use crate::log::Opener;
 use crate::names::sync::Scope;
 
 /// A file or directory that has lost acknowledged changes.
@@ -49,7 +50,10 @@ impl<'a> Losses<'a> {
             return Ok(());
         }
         let may_remember = |file: &FileHandle| {
-            let is_same_user = file.updater.get().is_none_or(|updater| *updater == uid);
+            let is_same_user = file
+                .opener
+                .get()
+                .is_none_or(|it| it.updates && it.uid == uid);
             file.is_writable && file.lost_lock().is_some() && is_same_user
         };
         if self
@@ -69,8 +73,8 @@ impl<'a> Losses<'a> {
     pub fn opened(self, handle: u64, flags: i32, uid: u32) {
         let updates = flags & libc::O_ACCMODE == libc::O_RDWR;
         if let Ok(file) = self.fs.kernel.files.get(handle) {
-            file.updater
-                .get_or_init(|| if updates { uid } else { NO_UPDATER });
+            file.opener.get_or_init(|| Opener { uid, updates });
+            file.record();
         }
     }
 
@@ -131,12 +135,12 @@ impl<'a> Losses<'a> {
     fn clear(self, ino: u64) {
         self.ledger.clear(ino);
         let inode = self.fs.cx.coherence.inodes.get(ino);
-        if let Some(inode) = inode.filter(|inode| inode.lock().lost().is_some()) {
+        if let Some(inode) = inode.filter(|inode| inode.lost().is_some()) {
             // An `fsync` through one of them would claim that its writes are stored.
             let files = self.fs.kernel.files.all();
             let open = files.iter().filter(|file| file.inode.ino == ino);
             open.for_each(|file| file.lose_lock());
-            inode.lock().trouble.take_if(|it| it.lost().is_some());
+            inode.state().data.health.forget_loss();
         }
     }
 }

@@ -269,7 +269,7 @@ impl Outbox {
         if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
             && let Some(inode) = own_content.and_then(|ino| self.cx.coherence.inodes.get(ino))
         {
-            inode.lock().forget();
+            inode.state().forget();
         }
         let asked = (generation, begun);
         Ok(self.replied(asked, answer?, own_content.is_some()).await)

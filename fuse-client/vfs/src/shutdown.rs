@@ -146,7 +146,7 @@ impl Shutdown {
     /// here does. Files over a limit are left out: their `close` has reported the error.
     fn watch(&self) {
         let (dirty, mut lost) = (self.fs.data.dirty.lock(), self.lost.lock());
-        let awaited = dirty.values().filter(|it| !it.lock().is_rejected());
+        let awaited = dirty.values().filter(|it| !it.state().data.is_rejected());
         lost.extend(awaited.map(|inode| inode.ino));
         lost.sort_unstable();
         lost.dedup();

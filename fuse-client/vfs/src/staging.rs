@@ -160,12 +160,22 @@ impl Staging {
     /// then never free in between. The lock of another folder is ignored.
     #[doc(hidden)]
     pub fn inherit(options: StagingOptions, lock: File) -> Result<Option<Opened>, StagingError> {
+        Self::inherit_on(options, lock, BLOCKING_THREADS)
+    }
+
+    /// As [`Staging::inherit`], in a simulation.
+    #[doc(hidden)]
+    pub fn inherit_on(
+        options: StagingOptions,
+        lock: File,
+        disk: Disk,
+    ) -> Result<Option<Opened>, StagingError> {
         let directory = options.directory.clone();
         let id = |found: io::Result<fs::Metadata>| found.ok().map(|it| (it.dev(), it.ino()));
         if id(lock.metadata()) != id(fs::metadata(directory.join("lock"))) {
-            return Self::open(options);
+            return Self::open_on(options, disk);
         }
-        let opened = Self::take_over(options, BLOCKING_THREADS, lock, true);
+        let opened = Self::take_over(options, disk, lock, true);
         opened.map_err(|error| StagingError::Io { directory, error })
     }
 

@@ -45,12 +45,14 @@ pub(crate) async fn describe(fs: &Arc<Fs>, inos: &[u64]) -> Vec<Unstored> {
     let mut paths = fs.cx.paths(inos).await;
     let dirty = fs.data.dirty.lock();
     let described = inos.iter().map(|ino| {
-        let state = dirty.get(ino).map(|inode| inode.lock());
+        let state = dirty.get(ino).map(|inode| inode.state());
         Unstored {
             ino: *ino,
             path: paths.remove(ino),
-            bytes: state.as_ref().map_or(0, |state| state.pieces.bytes()),
-            why: state.and_then(|state| state.failure().or(state.lost())),
+            bytes: state
+                .as_ref()
+                .map_or(0, |state| state.data.pieces().bytes()),
+            why: state.and_then(|state| state.data.health.failure().or(state.data.health.lost())),
         }
     });
     let mut described: Vec<Unstored> = described.collect();

@@ -67,8 +67,7 @@ impl Unflushed {
         let files = std::mem::take(&mut *self.files.lock()).into_values();
         let lost = files.filter(|file| {
             let was_given_up = fs.coherence().inodes.lost(file.inode.ino).is_some();
-            let state = file.inode.lock();
-            file.is_lost || was_given_up || state.lost().is_some() || !state.pieces.is_empty()
+            file.is_lost || was_given_up || file.inode.lost().is_some() || file.inode.is_dirty()
         });
         lost.map(|file| (file.inode.ino, file.path.display().to_string()))
             .collect()

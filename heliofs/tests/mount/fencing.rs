@@ -1,15 +1,20 @@
 //! What a mount may still write after it has lost its session and its locks.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 
+use nix::fcntl::{OFlag, openat};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::stat::Mode;
+use nix::unistd::{Uid, setfsuid};
 
 use super::handoff::upgrade;
 use super::vanishing::{PATIENCE, without_expiry};
 use crate::support::{Cluster, Mount, noise, wait_for};
 
 const LAZY: &[&str] = &["--flush-age", "60s"];
+const NOBODY: u32 = 65534;
 
 fn session_of(cluster: &Cluster, mount: &Mount) -> String {
     wait_for("the mount's session", PATIENCE, || {
@@ -29,6 +34,13 @@ fn evict(cluster: &Cluster, session: &str) {
 fn lose_session(cluster: &Cluster, mount: &Mount) {
     evict(cluster, &session_of(cluster, mount));
     mount.process.wait_for_line("resumed with a new session");
+}
+
+fn lose_session_in_a_crash(cluster: &Cluster, mount: &Mount) {
+    let session = session_of(cluster, mount);
+    kill(mount.worker(), Signal::SIGSTOP).unwrap();
+    evict(cluster, &session);
+    mount.crash_worker();
 }
 
 fn append(mount: &Mount, name: &str, bytes: &[u8]) -> File {
@@ -102,6 +114,61 @@ fn a_database_does_not_read_older_pages_before_its_fenced_processes_have_ended()
     assert_eq!(io::read_to_string(table).unwrap(), "old");
 }
 
+fn as_user<T>(uid: u32, call: impl FnOnce() -> T) -> T {
+    let before = setfsuid(Uid::from_raw(uid));
+    let result = call();
+    setfsuid(before);
+    result
+}
+
+/// Root loses a write lock, while another user's database has written a page that it has not synced.
+fn assert_keeps_the_pages_of_a_bystander(lose: fn(&Cluster, &Mount)) {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", &[LAZY, &["-o", "allow_other"]].concat());
+    let lock = append(&mount, "lock", b"");
+    lock.lock().unwrap();
+    let root = File::open(&mount.path).unwrap();
+    let open = |name: &str, flags| File::from(openat(&root, name, flags, Mode::empty()).unwrap());
+    // Who opens the file, who writes to it, and what it has afterwards.
+    let files = [
+        ("table", OFlag::O_RDWR, NOBODY, NOBODY, "new"),
+        ("output", OFlag::O_WRONLY, NOBODY, NOBODY, "old"),
+        ("of-the-locker", OFlag::O_RDWR, 0, 0, "old"),
+        ("of-a-daemon", OFlag::O_RDWR, 0, NOBODY, "old"),
+    ];
+    let written = files.map(|(name, flags, opener, writer, _)| {
+        fs::write(mount.join(name), "old").unwrap();
+        fs::set_permissions(mount.join(name), Permissions::from_mode(0o666)).unwrap();
+        let mut file = as_user(opener, || open(name, flags));
+        as_user(writer, || file.write_all(b"new")).unwrap();
+        file
+    });
+    lose(&cluster, &mount);
+
+    for mut file in &written {
+        assert_fails(file.write_all(b"late"));
+    }
+    let table = as_user(NOBODY, || open("table", OFlag::O_RDWR));
+    assert_eq!(io::read_to_string(&table).unwrap(), "new");
+    table.sync_all().unwrap();
+    let other = cluster.mount("vol");
+    for (name, .., content) in files {
+        assert_eq!(fs::read_to_string(other.join(name)).unwrap(), content);
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_database_of_a_user_without_locks_keeps_its_pages() {
+    assert_keeps_the_pages_of_a_bystander(lose_session);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_database_of_a_user_without_locks_keeps_its_pages_in_a_crash() {
+    assert_keeps_the_pages_of_a_bystander(lose_session_in_a_crash);
+}
+
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_lost_read_lock_spares_the_writers_of_other_files() {
@@ -173,10 +240,7 @@ fn a_write_lock_that_is_lost_during_a_crash_stops_every_writer() {
     let mount = cluster.mount("vol");
     let [lock, mut log] = ["lock", "log"].map(|it| append(&mount, it, b""));
     lock.lock().unwrap();
-    let session = session_of(&cluster, &mount);
-    kill(mount.worker(), Signal::SIGSTOP).unwrap();
-    evict(&cluster, &session);
-    mount.crash_worker();
+    lose_session_in_a_crash(&cluster, &mount);
     assert_fails(log.write_all(b"late"));
     append(&mount, "log", b"again").sync_all().unwrap();
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{env, fs, io};
 
 use heliofs_vfs::StagingOptions;
-use heliofs_vfs::write::staging::Staging;
+use heliofs_vfs::write::staging::{Disk, Staging};
 use nix::sys::statvfs::statvfs;
 
 use crate::machine::pause;
@@ -36,6 +36,8 @@ pub(crate) fn in_empty_folder<T>(work: impl FnOnce() -> T) -> io::Result<T> {
 pub(crate) struct Folder {
     path: PathBuf,
     recall_wait: Duration,
+    /// A keeper has held its lock since the last worker died.
+    is_kept: bool,
 }
 
 impl Folder {
@@ -43,6 +45,7 @@ impl Folder {
         Self {
             path: format!("{:08x}", rand::random::<u32>()).into(),
             recall_wait: Duration::from_secs(15),
+            is_kept: false,
         }
     }
 
@@ -61,6 +64,15 @@ impl Folder {
         folder
     }
 
+    /// Like [`Folder::left_by`], for the next worker of the same mount.
+    pub(crate) fn kept_from(staging: &Staging) -> Self {
+        Self {
+            is_kept: true,
+            recall_wait: staging.recall_wait(),
+            ..Self::left_by(staging)
+        }
+    }
+
     /// With options that the seed chooses. Returns the records in it, too.
     pub(crate) fn take(self) -> anyhow::Result<(Arc<Staging>, Vec<PathBuf>)> {
         let options = StagingOptions {
@@ -70,12 +82,18 @@ impl Folder {
             upload_delay: Duration::from_secs([0, 2, 60][rand::random_range(0..3)]),
             recall_wait: self.recall_wait,
         };
-        let opened = Staging::open_on(options, |work| {
+        let disk: Disk = |work| {
             tokio::spawn(async {
                 pause(0..if rand::random_ratio(1, 10) { 100 } else { 3 }).await;
                 work();
             });
-        });
+        };
+        let opened = if self.is_kept {
+            let lock = fs::File::open(options.directory.join("lock"))?;
+            Staging::inherit_on(options, lock, disk)
+        } else {
+            Staging::open_on(options, disk)
+        };
         Ok(opened?.expect("an active folder is used"))
     }
 }

@@ -1,6 +1,6 @@
 //! `simulate`: the leader's sessions and several mounts in one thread, with simulated time, network, consensus and bucket.
 //!
-//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`], [`disk`], [`logs`]: the parts
+//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`], [`keeper`], [`disk`], [`logs`]: the parts
 //! - [`programs`]: what is done; [`faults`]: what breaks; [`invariants`]: what must hold; [`schedule`]: all of it for one seed
 //! - [`variant`]: rules that are broken on purpose; [`scenes`]: schedules that are written down
 
@@ -8,6 +8,7 @@ mod cluster;
 mod disk;
 mod faults;
 mod invariants;
+mod keeper;
 mod logs;
 mod machine;
 mod mount;
@@ -25,7 +26,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use clap::Parser;
-use nix::sys::wait::{WaitStatus, wait};
+use nix::sys::wait::{WaitStatus, wait, waitpid};
 
 use crate::scenes::Scene;
 use crate::variant::{VARIANT, Variant};
@@ -51,6 +52,9 @@ struct Cli {
     /// Plays this instead of programs and faults that the seed chooses.
     #[arg(long)]
     scene: Option<Scene>,
+    /// Plays `--scene worker-crash` only with the crash at this transition.
+    #[arg(long, requires = "scene")]
+    crash_at: Option<u64>,
     /// Gives the volume a trash, and a quota that no schedule reaches.
     #[arg(long, conflicts_with = "scene")]
     production: bool,
@@ -62,8 +66,44 @@ struct Cli {
     tracked_inodes: Option<std::num::NonZeroUsize>,
 }
 
-/// Plays one schedule; returns the promises that were broken.
+/// The exit status of a schedule that has ended before its crash.
+const NO_CRASH: i32 = 3;
+
+/// Plays one seed; returns the promises that were broken.
 fn one(cli: &Cli, seed: u64) -> anyhow::Result<Vec<String>> {
+    match (cli.scene, cli.crash_at) {
+        (Some(Scene::WorkerCrash), None) => at_every_transition(cli, seed),
+        (_, crash_at) => play(cli, seed, crash_at),
+    }
+}
+
+/// A seed always gives the same schedule up to the crash, so this leaves out no transition.
+fn at_every_transition(cli: &Cli, seed: u64) -> anyhow::Result<Vec<String>> {
+    let mut at = 0;
+    loop {
+        let child = machine::in_child(|| {
+            let broken = play(cli, seed, Some(at)).unwrap_or_else(|error| vec![error.to_string()]);
+            if broken.is_empty() && !keeper::has_crashed() {
+                std::process::exit(NO_CRASH);
+            }
+            broken.iter().for_each(|promise| eprintln!("{promise}"));
+            broken.is_empty()
+        })?;
+        match waitpid(child, None)? {
+            WaitStatus::Exited(_, 0) => at += 1,
+            WaitStatus::Exited(_, NO_CRASH) => {
+                eprintln!("seed {seed} has crashed at {at} transitions");
+                return Ok(Vec::new());
+            }
+            _ => return Ok(vec![format!("the schedule fails with --crash-at {at}")]),
+        }
+    }
+}
+
+fn play(cli: &Cli, seed: u64, crash_at: Option<u64>) -> anyhow::Result<Vec<String>> {
+    if let Some(at) = crash_at {
+        keeper::CRASH_AT.get_or_init(|| at);
+    }
     let scene = cli.scene;
     schedule::run(seed, cli.trace, async move || match scene {
         Some(scene) => scene.play().await,

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,22 +67,20 @@ pub(crate) struct File {
     pub(crate) handle: u64,
 }
 
-impl Mount {
-    /// With options that the seed chooses; with `--writeback` if it has a folder.
-    pub(crate) async fn start(
-        cluster: &Arc<Cluster>,
-        host: String,
-        folder: Option<Folder>,
-    ) -> anyhow::Result<Self> {
-        Self::start_limited(cluster, host, folder, 0).await
-    }
+/// A session that has no file system yet.
+pub(crate) struct Attached {
+    pub(crate) session: Session,
+    pub(crate) coherence: Arc<Coherence>,
+    link: Arc<Link>,
+    defer_close: bool,
+}
 
-    /// Like [`Mount::start`], with `--upload-limit`. A limit of 0 means none.
-    pub(crate) async fn start_limited(
+impl Attached {
+    /// The seed chooses what is `None`.
+    pub(crate) async fn new(
         cluster: &Arc<Cluster>,
         host: String,
-        folder: Option<Folder>,
-        upload_bytes_per_second: u64,
+        defer_close: Option<bool>,
     ) -> anyhow::Result<Self> {
         let link = Link::new(Arc::clone(cluster));
         let reached = ClusterOptions {
@@ -95,7 +94,7 @@ impl Mount {
         let nodes = meta_client::Cluster::over(Some(link.clone()), peers, token, reached);
         let coherence = Coherence::new(100, 100, 16 << 20);
         coherence.close();
-        let defer_close = folder.is_some() || rand::random_ratio(5, 6);
+        let defer_close = defer_close.unwrap_or_else(|| rand::random_ratio(5, 6));
         let options = SessionOptions {
             volume: NAME.to_owned(),
             mount_point: "/mnt".to_owned(),
@@ -107,6 +106,28 @@ impl Mount {
         };
         let session = Session::attach(nodes, options).await?;
         session.set_inline_max(INLINE_MAXES[rand::random_range(0..INLINE_MAXES.len())]);
+        Ok(Self {
+            session,
+            coherence,
+            link,
+            defer_close,
+        })
+    }
+
+    /// Starts the file system. Also returns the staged records, which the caller resumes.
+    pub(crate) fn serve(
+        self,
+        cluster: &Cluster,
+        folder: Option<Folder>,
+        upload_bytes_per_second: u64,
+        defer_names: Option<bool>,
+    ) -> anyhow::Result<(Mount, Vec<PathBuf>)> {
+        let Self {
+            session,
+            coherence,
+            link,
+            defer_close,
+        } = self;
         let wait = Duration::from_millis([1, 20, 200][rand::random_range(0..3)]);
         let slow = ThrottleConfig {
             wait_put_per_call: wait,
@@ -130,7 +151,7 @@ impl Mount {
             encoder,
             options,
         )?;
-        let defer_names = rand::random_ratio(5, 6);
+        let defer_names = defer_names.unwrap_or_else(|| rand::random_ratio(5, 6));
         let options = FsOptions {
             segment_bytes: SEGMENT_BYTES,
             compaction: None,
@@ -155,8 +176,7 @@ impl Mount {
             options,
             metrics,
         );
-        fs.resume(found.unwrap_or_default()).await?;
-        Ok(Self {
+        let mount = Mount {
             fs,
             link,
             bucket,
@@ -165,7 +185,32 @@ impl Mount {
             registry,
             is_dead: Cell::new(false),
             walking: Default::default(),
-        })
+        };
+        Ok((mount, found.unwrap_or_default()))
+    }
+}
+
+impl Mount {
+    /// With options that the seed chooses; with `--writeback` if it has a folder.
+    pub(crate) async fn start(
+        cluster: &Arc<Cluster>,
+        host: String,
+        folder: Option<Folder>,
+    ) -> anyhow::Result<Self> {
+        Self::start_limited(cluster, host, folder, 0).await
+    }
+
+    /// Like [`Mount::start`], with `--upload-limit`. A limit of 0 means none.
+    pub(crate) async fn start_limited(
+        cluster: &Arc<Cluster>,
+        host: String,
+        folder: Option<Folder>,
+        upload_bytes_per_second: u64,
+    ) -> anyhow::Result<Self> {
+        let attached = Attached::new(cluster, host, folder.as_ref().map(|_| true)).await?;
+        let (mount, staged) = attached.serve(cluster, folder, upload_bytes_per_second, None)?;
+        mount.fs.resume(staged).await?;
+        Ok(mount)
     }
 
     /// It ends at once; its machine says so, or falls silent. Returns its staging folder.
@@ -389,6 +434,11 @@ fn how(write: bool) -> OpenHow {
 }
 
 impl File {
+    /// The kernel sends its further requests to another worker.
+    pub(crate) fn move_to(&mut self, successor: &Mount) {
+        self.fs = Arc::clone(&successor.fs);
+    }
+
     async fn handle(&self) -> FsResult<Arc<FileHandle>> {
         match self.fs.file(self.handle) {
             Err(Errno::IO) if Variant::SilentLoss.is_on() => self
@@ -407,9 +457,18 @@ impl File {
     }
 
     pub(crate) async fn write_at(&self, offset: u64, data: Vec<u8>) -> FsResult<()> {
+        self.write(offset, false, data).await
+    }
+
+    /// A write with O_APPEND, by a kernel that believes the file to end at `size`.
+    pub(crate) async fn append(&self, size: u64, data: Vec<u8>) -> FsResult<()> {
+        self.write(size, true, data).await
+    }
+
+    async fn write(&self, offset: u64, append: bool, data: Vec<u8>) -> FsResult<()> {
         let how = WriteHow {
             offset,
-            append: false,
+            append,
             kill_suidgid: false,
             uid: Some(ANYBODY.uid),
         };
@@ -445,18 +504,27 @@ impl File {
         self.flock(LockKind::Unlock).await
     }
 
+    /// Whether another open file has a lock that is in the way of one of this kind.
+    pub(crate) async fn conflicts(&self, kind: LockKind) -> FsResult<bool> {
+        let found = self.fs.test_lock(self.ino, self.whole(kind)).await?;
+        Ok(found.is_some())
+    }
+
     async fn flock(&self, kind: LockKind) -> FsResult<()> {
-        let lock = LockRange {
+        self.fs
+            .lock((self.handle, self.ino), self.whole(kind), true, ANYBODY)
+            .await
+    }
+
+    fn whole(&self, kind: LockKind) -> LockRange {
+        LockRange {
             owner: self.handle,
             kind,
             start: 0,
             end: u64::MAX,
             flock: true,
             pid: 0,
-        };
-        self.fs
-            .lock((self.handle, self.ino), lock, true, ANYBODY)
-            .await
+        }
     }
 
     pub(crate) async fn close(self) -> FsResult<()> {

@@ -22,6 +22,7 @@ mod terms;
 mod tree_changes;
 mod trees;
 mod vanishing;
+mod worker;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -136,6 +137,8 @@ pub(crate) enum Scene {
     CrashAfterRemoteRename,
     /// A mount closes files, syncs their directory or the file system, and dies.
     CrashAfterSync,
+    /// A mount's worker crashes under a random program. Each seed runs once for every transition.
+    WorkerCrash,
     /// A mount syncs small writes to a log, perhaps without its bucket, and then idles or dies.
     SyncedLog,
     /// A partitioned mount has created several names, and another mount takes one of them.
@@ -239,6 +242,7 @@ impl Scene {
             }
             Self::CrashAfterRemoteRename => crash::after_remote_rename(&a, &b).await,
             Self::CrashAfterSync => crash::after_sync(&a, &b).await,
+            Self::WorkerCrash => worker::crash(&cluster, &b).await,
             Self::SyncedLog => appends::synced_log(&cluster, &a, &b).await,
             Self::RejectedName => conflict::rejected_name(&a, &b).await,
             Self::RejectedData => conflict::rejected_data(&a, &b).await,

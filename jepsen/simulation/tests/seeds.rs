@@ -17,10 +17,11 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 
 /// How many of `long` seeds to run: all in `make test-long`, and a tenth in `make test`.
 fn seeds(long: u32) -> String {
-    match std::env::var_os("HELIOFS_LONG") {
-        Some(_) => long.to_string(),
-        None => (long / 10).max(20).to_string(),
-    }
+    if is_long() { long } else { (long / 10).max(20) }.to_string()
+}
+
+fn is_long() -> bool {
+    std::env::var_os("HELIOFS_LONG").is_some()
 }
 
 #[test]
@@ -106,6 +107,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("early-unlock", None, "counter"),
         ("silent-loss", Some("lost-lock"), "locks"),
         ("lost-disk", None, "blocks"),
+        ("unshared-buffer", Some("worker-crash"), "writes"),
         ("outage-yield", Some("outage-next-job"), "closes"),
         ("hasty-close", Some("filled-by-both"), "closes"),
         ("hasty-close", Some("slow-link"), "backlog"),
@@ -377,6 +379,13 @@ fn a_published_file_is_whole_after_a_crash() {
     holds("crash-after-link", 100);
     holds("crash-after-remote-rename", 100);
     holds("crash-after-ancestor-rename", 100);
+}
+
+#[test]
+fn a_worker_that_crashes_at_any_transition_loses_nothing() {
+    let seeds = if is_long() { "100" } else { "4" };
+    let (is_valid, said) = simulate(&["--scene", "worker-crash", "--seeds", seeds]);
+    assert!(is_valid && !said.contains(" at 0 transitions"), "{said}");
 }
 
 #[test]

@@ -45,16 +45,6 @@ struct Batch {
     pieces: Vec<SentPiece>,
 }
 
-/// A commit that was given to the queue of deferred operations. No other commit of the file may
-/// begin before it has its outcome.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct QueuedCommit {
-    /// It has the batches up to this one.
-    pub(crate) last: u64,
-    /// How many early closes it covers.
-    pub(crate) closes: u64,
-}
-
 /// A commit of appends that has timed out. No other commit of the file may begin before it has its
 /// outcome.
 #[derive(Debug)]
@@ -72,8 +62,6 @@ pub(crate) struct OverdueCommit {
 pub struct Batches {
     sealed: BTreeMap<u64, Batch>,
     last: u64,
-    /// It stays after a rejection, until the next flush.
-    pub(crate) queued: Option<QueuedCommit>,
     pub(crate) overdue: Option<Box<OverdueCommit>>,
 }
 
@@ -166,7 +154,6 @@ impl Batches {
     /// None can be committed, or is to be.
     pub fn clear(&mut self) {
         self.sealed.clear();
-        self.queued = None;
         self.overdue = None;
     }
 

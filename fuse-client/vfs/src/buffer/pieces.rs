@@ -18,12 +18,9 @@ use bytes::Bytes;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 
 use self::piece::{Content, Piece};
-use super::promise::{Mapping, Promise};
 use super::runs::reaching;
-use super::shared::facts::Notes;
-use super::shared::index::Record;
+use super::shared::index::FileIndex;
 use super::tail::{Shift, Tail};
-use crate::journal::Mark;
 use crate::staging::{RecordFile, StagedRecord};
 
 /// What the kernel reads at least, and from multiples of it.
@@ -244,7 +241,7 @@ impl SentPiece {
 #[derive(Debug, Default)]
 pub struct Pieces {
     /// `None` without a keeper. It comes first, so that a drop withdraws all pieces in one step.
-    record: Option<Record>,
+    index: Option<FileIndex>,
     map: BTreeMap<u64, Piece>,
     bytes: u64,
     /// Those of `bytes` that are in memory.
@@ -257,11 +254,6 @@ pub struct Pieces {
     /// What was overwritten of batches that are on their way.
     passing: BTreeMap<u64, Passing>,
     pub(crate) tail: Tail,
-    pub(crate) notes: Notes,
-    pub(crate) promise: Promise,
-    pub(crate) mapping: Mapping,
-    /// The file in the journal, while it has data that is neither committed nor staged.
-    unsynced: Option<Mark>,
 }
 
 /// Overwritten bytes that will be committed all the same.
@@ -303,11 +295,6 @@ impl Pieces {
         self.map.is_empty()
     }
 
-    /// Whether a mapping has written data that no `close` will flush.
-    pub(crate) fn has_closed_mapped_data(&self) -> bool {
-        !self.is_empty() && self.mapping.has_data
-    }
-
     /// Bytes held.
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -337,12 +324,6 @@ impl Pieces {
             return 0;
         }
         self.tail.pin();
-        self.notes = Notes {
-            stamp: self.notes.stamp,
-            truncating_to: self.notes.truncating_to,
-            sent: self.notes.sent,
-            ..Notes::default()
-        };
         let end = offset + data.len() as u64;
         // In place, the most frequent overwrite: the same block again, or a part of an open run.
         if let Some((start, piece)) = self.map.range_mut(..=offset).next_back()
@@ -351,7 +332,7 @@ impl Pieces {
             part.copy_from_slice(data);
             return piece.len() as usize;
         }
-        // They stay in the index until the new bytes are there, or a crash would show older ones.
+        // They stay in the log until the new bytes are there, or a crash would show older ones.
         let _replaced = self.take(offset..end);
         self.bytes += data.len() as u64;
         self.memory += data.len() as u64;
@@ -373,7 +354,7 @@ impl Pieces {
         }
         if !rest.is_empty() {
             let start = end - rest.len() as u64;
-            let piece = Piece::open(self.record.as_ref(), start, capacity, rest);
+            let piece = Piece::open(self.index.as_ref(), start, capacity, rest);
             self.map.insert(start, piece);
         }
         filled.max(rest.len())
@@ -405,8 +386,8 @@ impl Pieces {
             .map(|(at, content)| (shift.apply(at), content))
             .collect();
         self.tail.from = Some(to);
-        if let Some(record) = &mut self.record {
-            record.origin = record.origin.wrapping_add(to).wrapping_sub(from);
+        if let Some(index) = &mut self.index {
+            index.origin = index.origin.wrapping_add(to).wrapping_sub(from);
         }
         Some(shift)
     }
@@ -698,12 +679,9 @@ impl Pieces {
                 self.bytes -= piece.len();
                 self.memory -= piece.memory();
                 beside |= !piece.is_safe();
-                if let Some(record) = self
-                    .record
-                    .as_mut()
-                    .filter(|_| has_records && !piece.is_safe())
-                {
-                    record.enter_committed(offset..offset + piece.len());
+                let index = self.index.as_mut();
+                if let Some(index) = index.filter(|_| has_records && !piece.is_safe()) {
+                    index.enter_committed(offset..offset + piece.len());
                 }
             }
         }
@@ -722,8 +700,8 @@ impl Pieces {
 
     /// Forgets everything; the data is lost.
     pub fn clear(&mut self) {
-        if let Some(record) = self.record.as_mut().filter(|_| !self.map.is_empty()) {
-            record.withdraw();
+        if let Some(index) = self.index.as_mut().filter(|_| !self.map.is_empty()) {
+            index.withdraw();
         }
         self.map.clear();
         self.hidden.clear();

@@ -8,10 +8,7 @@ use parking_lot::Mutex;
 
 use crate::errno::Errno;
 use crate::inode::Inode;
-use crate::journal::{Kind, Mark};
-
-/// No user has this ID.
-pub(crate) const NO_UPDATER: u32 = u32::MAX;
+use crate::log::{Entry, OpenFile, Opener, Record};
 
 /// An open file.
 #[derive(Debug)]
@@ -22,8 +19,8 @@ pub struct FileHandle {
     pub read_ahead: Mutex<ReadAhead>,
     /// It was opened for writing.
     pub(crate) is_writable: bool,
-    /// The user who opened it with O_RDWR, or [`NO_UPDATER`]. After a crash, that is not known.
-    pub(crate) updater: OnceLock<u32>,
+    /// It is not known without a kernel, or after a hand-off from an earlier release.
+    pub(crate) opener: OnceLock<Opener>,
     /// A write through it has asked for O_SYNC or O_DSYNC.
     #[doc(hidden)]
     pub syncs_writes: AtomicBool,
@@ -34,15 +31,45 @@ pub struct FileHandle {
     pub(crate) lost_lock: AtomicBool,
     /// The number by which the kernel knows it.
     pub(crate) number: u64,
-    pub(crate) mark: Mark,
+    /// `None` once it is released.
+    pub(crate) entry: Mutex<Option<Entry>>,
     /// Why the last read that failed in the segment store did so.
     pub(crate) read_failure: Mutex<Option<StoreError>>,
 }
 
 impl FileHandle {
+    /// Brings its record in the log up to date.
+    pub(crate) fn record(&self) {
+        let mut entry = self.entry.lock();
+        self.record_in(&mut entry, self.lost_lock().is_some());
+    }
+
+    fn record_in(&self, entry: &mut Option<Entry>, is_broken: bool) {
+        if let Some(entry) = entry {
+            entry.set(Record::Open(OpenFile {
+                handle: self.number,
+                ino: self.inode.ino,
+                is_writable: self.is_writable,
+                opener: self.opener.get().copied(),
+                syncs_writes: self.syncs_writes.load(Ordering::Relaxed),
+                is_broken,
+                ..OpenFile::default()
+            }));
+        }
+    }
+
+    /// Sets [`Self::syncs_writes`].
+    #[doc(hidden)]
+    pub fn note_synchronous_write(&self) {
+        if !self.syncs_writes.swap(true, Ordering::Relaxed) {
+            self.record();
+        }
+    }
+
     pub(crate) fn lose_lock(&self) {
-        self.mark
-            .change(Kind::broken(self.is_writable), self.number);
+        let mut entry = self.entry.lock();
+        // The log comes first, so that a handle which has failed never works again.
+        self.record_in(&mut entry, true);
         self.lost_lock.store(true, Ordering::Release);
     }
 

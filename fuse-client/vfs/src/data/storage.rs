@@ -11,7 +11,7 @@ use super::write::flusher::RETRY_MIN;
 use crate::buffer::pieces::Lent;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
-use crate::inode::InodeState;
+use crate::inode::FileState;
 use crate::staging::Staging;
 
 /// See the module.
@@ -81,8 +81,8 @@ impl Storage {
 
     /// A bucket that can't be reached is no failure of this file: its data is staged, or will be within the flush age, and sync
     /// succeeds.
-    pub(crate) fn goes_on_without_the_bucket(&self, state: &InodeState) -> bool {
-        self.stages() && !state.records.iter().any(|record| record.is_damaged())
+    pub(crate) fn goes_on_without_the_bucket(&self, state: &FileState) -> bool {
+        self.stages() && !state.data.staged.records().iter().any(|it| it.is_damaged())
     }
 
     /// Before a file's content is changed, and before that is confirmed: the next mount must not find records of what it was.
@@ -103,9 +103,9 @@ impl Storage {
 
     /// Removes records that are not needed any more. Under the inode's lock, so that of one file an earlier one never outlives a
     /// later one.
-    pub(crate) fn remove_loose_records(&self, state: &mut InodeState) {
+    pub(crate) fn remove_loose_records(&self, state: &mut FileState) {
         if let Some(staging) = &self.staging {
-            staging.remove(&state.loose_records());
+            staging.remove(&state.data.loose_records());
         }
     }
 

@@ -1,5 +1,7 @@
 //! The write path: buffered bytes, uploads, commits.
 //!
+//! The state of each file is in `crate::unflushed`. These modules do the I/O between its transitions.
+//!
 //! - [`pieces`]: uncommitted bytes of one file; [`batches`]: what of them is on its way (both pure)
 //! - [`budget`]: how much of them all files together may hold
 //! - `reserve`, `backlog` and `rate`: whether a flush is sure to succeed soon; `rejected`: data over a limit

@@ -23,15 +23,13 @@ use heliofs_proto::v1;
 use prost::Message;
 use tokio::sync::oneshot;
 
-use super::log::{Backlog, Log, Operation, SentBatch};
+use super::log::{Backlog, Operation, QueueLog, SentBatch};
 use crate::errno::FsResult;
-use crate::journal::{Kind, Mark, Marks};
-use crate::ledger::LostName;
 
 #[cfg(test)]
 mod tests;
 
-/// The encoded size of all deferred commits, beyond which programs wait. The [`Log`] must hold them.
+/// The encoded size of all deferred commits, beyond which programs wait.
 const COMMIT_BYTES_MAX: usize = 1 << 20;
 
 /// A change that was answered.
@@ -82,12 +80,8 @@ struct Entry {
     after: u64,
     /// It also depends on the commits with these numbers.
     commits: Vec<u64>,
-    /// The name that a deferred operation makes, in the crash journal.
-    _name: Option<Mark>,
-    /// The file that a deferred rename replaces, in the crash journal.
-    _replaced: Option<Mark>,
     /// The position of a deferred operation in the log.
-    logged_at: u32,
+    logged_at: u64,
     /// It is the deferred rename of a directory.
     moves_directory: bool,
     /// The caller that waits for the outcome of a deferred operation.
@@ -110,14 +104,11 @@ pub(crate) struct Queue {
     awaited: u64,
     /// The newest deferred operation on each inode, or on names in it.
     pending: HashMap<u64, u64>,
-    /// The same inodes in the crash journal.
-    pub(crate) marks: Marks,
     /// The newest commit of each file.
     committing: HashMap<u64, u64>,
     /// The encoded size of each file's deferred commit. A file has at most one.
     deferred_commits: HashMap<u64, usize>,
-    /// An operation enters it before the crash journal, and leaves it afterwards.
-    pub(super) log: Log,
+    log: QueueLog,
     /// The operations up to this number are those of a crashed worker.
     last_inherited: u64,
     /// The batch that it had in flight, until that is sent again.
@@ -173,7 +164,7 @@ impl Queue {
     }
 
     /// Records the deferred operations in `log` from now on. None may have been sent yet.
-    pub(crate) fn keep_log(&mut self, log: Log) {
+    pub(crate) fn keep_log(&mut self, log: QueueLog) {
         self.log = log;
         self.rewrite_log();
         if let Some(batch) = self.inherited_batch {
@@ -210,9 +201,6 @@ impl Queue {
         self.log.publish();
         self.pending
             .extend(queued.all_inos().map(|ino| (ino, number)));
-        for ino in queued.all_inos() {
-            self.marks.set(Kind::Operation, ino);
-        }
         if let Some(commit) = queued.commit() {
             self.deferred_commits
                 .insert(commit.ino, commit.encoded_len());
@@ -221,12 +209,7 @@ impl Queue {
                 self.awaited = number;
             }
         }
-        let name = queued.new_name();
-        let name = name.map(|(parent, name)| LostName::of(parent, &name));
-        let replaced = name.and(queued.unnamed());
         let entry = Entry {
-            _replaced: replaced.map(|ino| self.marks.journal().mark(Kind::Replaced, ino, 0)),
-            _name: name.map(|name| name.mark(self.marks.journal())),
             after: std::mem::replace(&mut self.last_deferred, number),
             commits: self.commits_of(&queued.inos),
             work: Work::Deferred(Box::new(queued)),
@@ -305,8 +288,6 @@ impl Queue {
                 work,
                 after,
                 commits,
-                _name: None,
-                _replaced: None,
                 logged_at: 0,
                 moves_directory: false,
                 waiter: None,
@@ -357,9 +338,6 @@ impl Queue {
                 }
                 for ino in queued.all_inos() {
                     unindex(&mut self.pending, ino);
-                    if !self.pending.contains_key(&ino) {
-                        self.marks.clear(ino);
-                    }
                 }
                 false
             }
@@ -494,7 +472,6 @@ impl Queue {
         for commit in lost.iter().filter_map(Queued::commit) {
             self.deferred_commits.remove(&commit.ino);
         }
-        self.marks.retain(|ino| self.pending.contains_key(&ino));
         self.rewrite_log();
         lost
     }

@@ -1,6 +1,6 @@
-//! Writes the ledger into a snapshot, and reads it from those of all releases. Pure.
+//! Repeats the ledger of a snapshot for earlier releases, and reads it from those of all releases. Pure.
 
-use super::snapshot::{Lost, SavedInode, SavedLoss, Snapshot, Uncreated, Unreported};
+use super::snapshot::{Lost, SavedInode, Snapshot, Unreported};
 use crate::cause::Cause;
 use crate::errno::Errno;
 use crate::ledger::{Flag, Ledger, Loss};
@@ -14,18 +14,13 @@ const SYNCFS: u32 = 1;
 const RENAME: u32 = 2;
 
 impl Snapshot {
-    pub(super) fn save_ledger(&mut self, ledger: &Ledger) {
-        self.gaps = ledger.names();
-        for (ino, (parent, name)) in ledger.uncreated() {
-            self.uncreated.push(Uncreated { ino, parent, name });
-        }
-        for (ino, loss) in ledger.all() {
-            self.losses.push(SavedLoss::of(ino, loss));
-            self.save_for_downgrade(ino, loss);
+    /// A release without a ledger reports the losses by its own rules.
+    pub(super) fn repeat_ledger(&mut self) {
+        for saved in self.losses.clone() {
+            self.save_for_downgrade(saved.ino, Loss::decode(saved.loss));
         }
     }
 
-    /// A release without a ledger reports the loss by its own rules.
     fn save_for_downgrade(&mut self, ino: u64, loss: Loss) {
         if let Some(errno) = loss.rejection()
             && !self.files.iter().any(|file| file.ino == ino)
@@ -67,9 +62,6 @@ impl Snapshot {
         }
         for saved in &self.uncreated {
             ledger.not_created(saved.ino, (saved.parent, saved.name.clone()));
-        }
-        for &ino in &self.unsynced {
-            ledger.record(ino, Loss::of_crashed_data());
         }
     }
 
@@ -116,7 +108,21 @@ impl Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::handoff::Replay;
     use crate::ledger::LostName;
+    use crate::log::Log;
+
+    /// A ledger, and a function that returns what its worker would hand over.
+    fn logged() -> (Ledger, impl Fn() -> Snapshot) {
+        let (ledger, (log, _)) = (Ledger::default(), Log::create().unwrap());
+        ledger.keep_log(&log);
+        let save = move || {
+            let mut snapshot = Replay::of(log.contents().unwrap()).snapshot;
+            snapshot.repeat_ledger();
+            snapshot
+        };
+        (ledger, save)
+    }
 
     #[test]
     fn the_source_of_a_copy_that_is_lost_before_or_after_a_hand_off_stays_protected() {
@@ -124,13 +130,11 @@ mod tests {
             ledger.record(2, Loss::of_operation(Cause::RejectedOperation, Errno::IO));
             ledger.copy_lost(2);
         };
-        let [first, second] = [(); 2].map(|()| Ledger::default());
+        let ((first, save), second) = (logged(), Ledger::default());
         first.opened(7);
         first.opened(8);
         lose_copy(&first);
-        let mut snapshot = Snapshot::default();
-        snapshot.save_ledger(&first);
-        snapshot.restore_ledger(&second);
+        save().restore_ledger(&second);
         assert_eq!([7, 7].map(|ino| second.report_source(ino)), [true, false]);
         second.clear(2);
         assert!(!second.is_source(8));
@@ -140,12 +144,11 @@ mod tests {
 
     #[test]
     fn losses_survive_a_hand_off_and_one_through_a_release_without_a_ledger() {
-        let [first, second, third] = [(); 3].map(|()| Ledger::default());
+        let ((first, save), second, third) = (logged(), Ledger::default(), Ledger::default());
         first.record(7, Loss::of_crashed_data());
         first.record(8, Loss::new(Cause::Conflict, Errno::STALE, &[Flag::Use]));
         first.record_name(LostName::of(1, b"log"));
-        let mut snapshot = Snapshot::default();
-        snapshot.save_ledger(&first);
+        let mut snapshot = save();
         snapshot.restore_ledger(&second);
         assert_eq!((first.all(), first.names()), (second.all(), second.names()));
 

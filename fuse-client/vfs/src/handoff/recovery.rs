@@ -1,95 +1,158 @@
-//! Takes over the deferred operations and the write buffer of a crashed worker.
+//! Takes over the session, the deferred operations and the write buffer of a crashed worker.
 //!
-//! A new worker first only enters them into its own records. It commits nothing before the keeper
-//! has those, so a crash during the recovery is like any other.
+//! A new worker first only enters them into its own log. It commits nothing before the keeper
+//! has that, so a crash during the recovery is like any other.
 
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use heliofs_proto::ids::{Ino, MountId};
 use heliofs_proto::v1::{FileKind, change::Op};
 use meta_client::{ClientError, Session};
 
-use super::Snapshot;
+use super::{Replay, SharedState, Snapshot};
+use crate::buffer::shared::SharedBuffer;
 use crate::coherence::Coherence;
-use crate::deferred::ahead::new_name;
-use crate::deferred::log::Backlog;
 use crate::fs::Fs;
-use crate::journal::{self, Fact, Kind};
-use crate::ledger::LostName;
+use crate::log;
 
 /// From this feature version on, the cluster recognizes a batch that is sent again.
 const CORE_LEVEL_MOUNTS: u32 = 11;
 
-impl Snapshot {
-    /// Like [`Snapshot::after_crash`], but the `operations` and the write buffer that `coherence`
-    /// has inherited do not count as lost. A [`Recovery`] must follow. Sessions that are made from
-    /// `template` act as the crashed worker's mount from now on.
+/// The inodes whose changes are lost already, or may be if no worker recovers `log`, in order.
+///
+/// Errors: the log cannot be trusted.
+pub fn inodes_at_risk(log: &File) -> io::Result<Vec<u64>> {
+    let mut replay = Replay::of(log::read(log)?);
+    replay.lose_operations();
+    for mut file in std::mem::take(&mut replay.dirty) {
+        file.lose_bytes();
+        replay.lose_data(file.is_lost().then_some(file.facts.ino));
+    }
+    Ok(replay.snapshot.at_risk())
+}
+
+impl Coherence {
+    /// Like [`Self::share_state`], with the write buffer of a crashed worker.
     ///
-    /// Errors: the journal cannot be trusted, so the mount must not continue.
-    pub fn for_recovery(
-        journal: &File,
-        operations: Option<&File>,
-        coherence: &Coherence,
+    /// Errors: its log cannot be trusted, so the mount must not continue.
+    #[doc(hidden)]
+    pub fn inherit_state(
+        self: &Arc<Self>,
+        previous: SharedState,
+    ) -> io::Result<(Crashed, SharedState)> {
+        let mut replay = Replay::of(log::read(&previous.log)?);
+        let (log, dirty) = (self.keep_log()?, std::mem::take(&mut replay.dirty));
+        let (buffer, heap, lost) =
+            SharedBuffer::inherit(self.budget.bytes_max(), &self.log(), previous.heap, dirty)?;
+        self.inodes.shared.get_or_init(|| Arc::new(buffer));
+        let crashed = Crashed {
+            coherence: self.clone(),
+            log: previous.log,
+            replay,
+            lost,
+        };
+        Ok((crashed, SharedState { log, heap }))
+    }
+}
+
+/// What a crashed worker has left beside its write buffer.
+pub struct Crashed {
+    coherence: Arc<Coherence>,
+    log: File,
+    replay: Replay,
+    /// The files whose buffered data has died with it.
+    lost: Vec<u64>,
+}
+
+impl Crashed {
+    /// Continues its session in the cluster of `template`. If that has ended, the caller begins one
+    /// from `template` with the snapshot's opens. A [`Recovery`] must follow.
+    ///
+    /// Errors: the leader is unreachable.
+    pub async fn resume(
+        mut self,
         template: &Session,
-    ) -> io::Result<Self> {
-        let mut facts = journal::read(journal)?;
-        facts.retain(|fact| fact.kind != Kind::Data || !coherence.has_recovered_buffer());
-        let backlog = operations.map(|file| {
-            let backlog = Backlog::read(file)?;
-            template.act_as(MountId(backlog.mount));
-            if backlog.batch.is_some() && template.settings().core_level < CORE_LEVEL_MOUNTS {
-                return Err(io::Error::other(format!(
-                    "a batch could take effect twice below feature version {CORE_LEVEL_MOUNTS}"
-                )));
+        is_same_epoch: bool,
+        generation: u64,
+    ) -> io::Result<(Option<Session>, Snapshot)> {
+        if is_same_epoch {
+            template.act_as(MountId(self.replay.backlog.mount));
+            if self.replay.backlog.batch.is_some()
+                && template.settings().core_level < CORE_LEVEL_MOUNTS
+            {
+                tracing::error!(
+                    "cannot recover the deferred operations, because a batch could take effect twice below feature version {CORE_LEVEL_MOUNTS}; see `heliofs losses`"
+                );
+                self.replay.lose_operations();
             }
-            Ok(backlog)
-        });
-        let backlog = backlog.transpose().unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot recover the deferred operations; see `heliofs losses`");
-            None
-        });
-        let mut snapshot = Self::with_backlog(facts, backlog);
-        snapshot.kept_open.extend(coherence.inherited_files());
-        Ok(snapshot)
+        } else {
+            // A forced promotion may have lost commits, and nobody remembers which were whose. The
+            // session's id could be another client's by now.
+            self.replay.lose_operations();
+            self.replay.session = None;
+            for file in &mut self.replay.snapshot.files {
+                file.is_broken |= file.is_writable;
+            }
+        }
+        self.replay.lose_data(std::mem::take(&mut self.lost));
+        self.plan_recovery();
+        let session = self.continue_session(template, generation).await?;
+        if session.is_none() {
+            let fence = self.replay.fence();
+            for file in &mut self.replay.snapshot.files {
+                file.is_broken |= fence.stops(file.ino, file.is_writable);
+            }
+            self.coherence.fence_inherited(&fence);
+        }
+        Ok((session, self.replay.snapshot))
     }
 
-    fn with_backlog(mut facts: Vec<Fact>, backlog: Option<Backlog>) -> Self {
-        if backlog.is_some() {
-            facts.retain(|fact| !matches!(fact.kind, Kind::Operation | Kind::Replaced));
-        }
-        let mut kept_open = Vec::new();
-        for operation in backlog.iter().flat_map(|it| &it.operations) {
+    fn plan_recovery(&mut self) {
+        let backlog = std::mem::take(&mut self.replay.backlog);
+        let snapshot = &mut self.replay.snapshot;
+        for operation in &backlog.operations {
             if let Some(Op::Create(create)) = &operation.change.op
                 && create.kind() == FileKind::File
             {
                 // It may have staged data.
-                kept_open.push(create.ino);
-            }
-            let Some((ino, name)) = new_name(&operation.change) else {
-                continue;
-            };
-            // The ledger has facts of this kind too, for the names that earlier crashes lost.
-            let own = Fact {
-                kind: Kind::Gap,
-                ino,
-                handle: LostName::of(ino, &name).hash,
-            };
-            if let Some(index) = facts.iter().position(|fact| *fact == own) {
-                facts.remove(index);
+                snapshot.kept_open.push(create.ino);
             }
         }
-        Self {
-            needs_recovery: true,
-            backlog,
-            kept_open,
-            ..Self::of_facts(&facts)
-        }
+        snapshot.kept_open.extend(self.coherence.inherited_files());
+        (snapshot.backlog, snapshot.needs_recovery) = (Some(backlog), true);
+    }
+
+    /// Returns `None` if the session has ended.
+    async fn continue_session(
+        &mut self,
+        template: &Session,
+        generation: u64,
+    ) -> io::Result<Option<Session>> {
+        let replay = &mut self.replay;
+        let Some(identity) = &replay.session else {
+            return Ok(None);
+        };
+        let (locks, opens) = (replay.locks.clone(), replay.snapshot.opens());
+        let resumed = template.recover(identity, replay.last_sequence, locks, &opens, generation);
+        let Some(session) = resumed.await.map_err(io::Error::other)? else {
+            return Ok(None);
+        };
+        let log = self.log.try_clone()?;
+        let record_sequence = move |last| {
+            log::set_sequence_in(&log, last).expect("the page exists, and is in memory");
+        };
+        let fenced = session.fence_predecessor(Box::new(record_sequence)).await;
+        fenced.map_err(io::Error::other)?;
+        replay.snapshot.has_reservations = true;
+        self.coherence.continue_inherited(&session);
+        Ok(Some(session))
     }
 }
 
-/// What is left to do once the keeper has this worker's records.
+/// What is left to do once the keeper has this worker's log.
 pub struct Recovery {
     /// It has these files open, so that they get or keep their delegations.
     session: Session,
@@ -99,7 +162,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Returns `None` unless `snapshot` is from [`Snapshot::for_recovery`]. `session` has its opens.
+    /// Returns `None` unless `snapshot` is from [`Crashed::resume`]. `session` has its opens.
     pub fn of(snapshot: &Snapshot, session: &Session) -> Option<Self> {
         snapshot.needs_recovery.then(|| Self {
             session: session.clone(),
@@ -122,46 +185,5 @@ impl Recovery {
             fs.hand_off().return_reservations();
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use heliofs_proto::v1;
-
-    use super::*;
-    use crate::deferred::log::Operation;
-    use crate::fixtures::name;
-
-    #[test]
-    fn recovered_operations_leave_only_the_losses_of_earlier_crashes() {
-        let [earlier, queued] = [b"old", b"new"].map(|it| LostName::of(1, it));
-        let facts = [
-            (Kind::Gap, 1, earlier.hash),
-            (Kind::Gap, 1, queued.hash),
-            (Kind::Operation, 1, 0),
-            (Kind::Operation, 7, 0),
-            (Kind::Writer, 7, 3),
-        ];
-        let facts = facts.map(|(kind, ino, handle)| Fact { kind, ino, handle });
-        let mut operation = Operation::default();
-        operation.change.op = Some(Op::Create(v1::Create {
-            parent: 1,
-            name: name("new"),
-            kind: FileKind::File as i32,
-            ino: 7,
-            ..v1::Create::default()
-        }));
-        let backlog = Backlog {
-            operations: vec![operation],
-            ..Backlog::default()
-        };
-        let recovered = Snapshot::with_backlog(facts.into(), Some(backlog));
-        assert_eq!((recovered.losses.len(), recovered.broken_count()), (0, 0));
-        assert_eq!(recovered.gaps, [earlier]);
-        assert_eq!(recovered.opens(), [7, 7]);
-        let lost = Snapshot::with_backlog(facts.into(), None);
-        assert_eq!((lost.losses.len(), lost.broken_count()), (2, 1));
-        assert_eq!(lost.gaps, [earlier, queued]);
     }
 }

@@ -1,4 +1,4 @@
-//! A set of short records in shared memory, which the next worker reads after this one has ended.
+//! Short records in shared memory, for the FUSE requests that kernels before 6.9 cannot resend.
 //!
 //! The layout is a sequence of slots of 16 native 64-bit words, which later releases must be able
 //! to read. The first slot has [`MAGIC`], the number of slots that were ever used, a flag that a
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::journal::memory::shared_words;
+use crate::log::memory::shared_words;
 
 const MAGIC: u64 = u64::from_be_bytes(*b"HELIOS01");
 const USED_AT: usize = 1;
@@ -22,7 +22,7 @@ const COUNTER_AT: usize = 3;
 const SLOT_WORDS: usize = 16;
 const SLOT_BYTES: usize = 8 * SLOT_WORDS;
 
-/// The leader lets a session lock 65,536 files. Only the pages that are used take memory.
+/// Far more than the requests that can wait at once. Only the pages that are used take memory.
 const SLOTS: usize = 1 << 19;
 
 /// See the module.
@@ -81,15 +81,6 @@ impl Slots {
     /// Raises the counter to at least `value`.
     pub fn raise_counter(&self, value: u64) {
         self.words[COUNTER_AT].fetch_max(value, Ordering::Release);
-    }
-
-    pub(super) fn set_counter(&self, value: u64) {
-        self.words[COUNTER_AT].store(value, Ordering::Release);
-    }
-
-    /// Sets the counter in the file of a process that has ended.
-    pub(super) fn set_counter_in(file: &File, value: u64) -> io::Result<()> {
-        file.write_all_at(&value.to_ne_bytes(), 8 * COUNTER_AT as u64)
     }
 
     /// The records and the counter of a process that has stopped changing them.

@@ -7,7 +7,7 @@ use heliofs_proto::ids::{Epoch, Position};
 use heliofs_proto::v1;
 use tokio::sync::Notify;
 
-use super::{Content, Inode, InodeState, InodeTable};
+use super::{Content, FileState, Inode, InodeTable};
 
 /// About 400,000 extents, or 1.5 TiB of files that were written sequentially.
 const BYTES_MAX: usize = 64 << 20;
@@ -42,7 +42,7 @@ pub(super) struct ExtentCache {
     unconfirmed: Option<Content>,
 }
 
-impl InodeState {
+impl FileState {
     pub(super) fn extent_bytes(&self) -> usize {
         self.content.as_ref().map_or(0, |it| it.extents.bytes())
     }
@@ -51,20 +51,21 @@ impl InodeState {
 impl Inode {
     /// Changes of the content may go unreported, so the next read has to ask the leader.
     pub(crate) fn suspend_content(&self) {
-        let mut state = self.lock();
+        let mut state = self.state();
         if let Some(content) = state.content.take() {
             self.extent_cache.lock().unconfirmed = Some(content);
         }
     }
 
     /// Forgets the extents even if the version stays the same, as it does when data is moved.
-    pub(crate) fn discard_content(&self) {
-        let mut state = self.lock();
+    #[doc(hidden)]
+    pub fn discard_content(&self) {
+        let mut state = self.state();
         state.forget();
         self.extent_cache.lock().unconfirmed = None;
     }
 
-    /// Like [`InodeState::learn`], and takes suspended extents back if the file is unchanged.
+    /// Like [`FileState::learn`], and takes suspended extents back if the file is unchanged.
     pub(crate) fn fetched(
         &self,
         attr: &v1::Attr,
@@ -72,7 +73,7 @@ impl Inode {
         range: Range<u64>,
         extents: &[v1::Extent],
     ) {
-        let mut state = self.lock();
+        let mut state = self.state();
         if !state.learn(attr, at, 0..0, &[]) {
             return;
         }
@@ -105,7 +106,7 @@ impl Inode {
     }
 
     fn evict_extents(&self, share: f64) {
-        // Not `lock`, which would count the eviction as a reason for the next one.
+        // Not `state`, which would count the eviction as a reason for the next one.
         let (mut state, mut cache) = (self.state.lock(), self.extent_cache.lock());
         let cache = &mut *cache;
         for content in state.content.iter_mut().chain(&mut cache.unconfirmed) {
@@ -176,7 +177,7 @@ mod tests {
     }
 
     fn knows(inode: &Inode, range: Range<u64>) -> bool {
-        let state = inode.lock();
+        let state = inode.state();
         let content = state.content.as_ref();
         content.is_some_and(|it| it.extents.plan(range).is_ok())
     }

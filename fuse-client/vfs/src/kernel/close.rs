@@ -18,13 +18,14 @@ impl Kernel {
         }
         let flushes = self.close_flushes(file);
         let is_stored = {
-            let mut state = file.inode.lock();
-            state.pieces.notes.has_seen_close |=
-                file.is_writable && self.cx.session.load().lease_valid();
-            if !flushes && state.lost().is_none() {
+            let mut state = file.inode.state();
+            if file.is_writable && self.cx.session.load().lease_valid() {
+                state.data.closing();
+            }
+            if !flushes && state.data.health.lost().is_none() {
                 return Ok(());
             }
-            state.pieces.is_empty() && state.lost().is_none()
+            state.data.is_empty() && state.data.health.lost().is_none()
         };
         if is_stored && self.cx.options.defer_close || self.close_early(file).await {
             return Ok(());
@@ -35,7 +36,7 @@ impl Kernel {
         }
         // The close completes in the background, however long that takes.
         if file.is_writable {
-            file.inode.lock().writer_gave_up();
+            file.inode.state().data.writer_gave_up();
         }
         sync.await
     }
@@ -51,7 +52,7 @@ impl Kernel {
             return false;
         }
         // Such a close acknowledges nothing new.
-        if !file.is_writable || inode.lock().pieces.promise.is_closed {
+        if !file.is_writable || inode.state().data.deferral.is_closed() {
             return true;
         }
         // The rename or `fsync` of a directory finds closed files by their recorded parent.

@@ -20,6 +20,7 @@ use crate::data::write::at_end;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
 use crate::types::Caller;
+use crate::unflushed::{Append, Write};
 
 /// Extents per request when a seek walks through them.
 const SEEK_EXTENTS: u32 = 512;
@@ -101,19 +102,24 @@ impl Kernel {
         let length = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         self.cx.writable()?;
         let (first, moved) = {
-            let mut state = inode.lock();
-            if let Some(error) = state.lost().or(file.lost_lock()) {
+            let mut state = inode.state();
+            if let Some(error) = state.data.health.lost().or(file.lost_lock()) {
                 return Err(error);
             }
-            if state.pieces.promise.is_writing_through && !is_through {
+            if state.is_writing_through && !is_through {
                 return Ok(None);
             }
             // While data can't be stored, more of it would only be lost as well; sync and close try again. Mapped pages are
             // taken while memory lasts: the kernel would not offer them again.
-            let is_too_much = state.is_refused() && budget.keeps_too_much(1);
-            if let Some(error) = state.failure().filter(|_| how.uid.is_some() || is_too_much) {
+            let is_too_much = state.data.health.is_refused() && budget.keeps_too_much(1);
+            if let Some(error) = state
+                .data
+                .health
+                .failure()
+                .filter(|_| how.uid.is_some() || is_too_much)
+            {
                 // `write` finds out whether only idle reservations were in the way.
-                return match state.is_refused() && !cleared {
+                return match state.data.health.is_refused() && !cleared {
                     true => Ok(None),
                     false => Err(error),
                 };
@@ -145,26 +151,33 @@ impl Kernel {
                 return Ok(None);
             }
             if let Some(buffer) = self.cx.coherence.inodes.shared.get() {
-                state.pieces.share_in(buffer);
-                state.pieces.mark_unsynced(&self.journal, inode.ino);
+                state.data.share_in(buffer);
             }
-            let first = state.pieces.is_empty();
-            let segment_bytes = self.cx.options.segment_bytes;
-            let filled = if how.append {
-                state.append(&self.cx, inode.ino, offset, data)
-            } else {
-                state.pieces.write(offset, data, segment_bytes as usize)
-            };
-            state.mtime = Some(self.cx.clock.now());
-            state.pieces.mapping.written(first, how.uid.is_none());
-            if first || how.uid.is_some() {
-                state.writer = how.uid;
-            }
+            let first = state.data.is_empty();
             if first {
-                state.begin_writing(self.cx.session.load().seen());
-                state.pieces.notes.stamp = self.cx.stamp();
+                let seen = self.cx.session.load().seen();
+                state.begin_writing(seen, self.cx.stamp(), Instant::now());
             }
-            state.pieces.notes.is_tentative = is_through;
+            if how.uid.is_none() {
+                state.mapping.page_written(Instant::now());
+            }
+            let write = Write {
+                offset,
+                bytes: data,
+                append: how.append.then(|| Append {
+                    end: state.known_end(),
+                    is_delegated: first && self.cx.session().owes_write_lease(Ino(inode.ino)),
+                }),
+                mtime: self.cx.clock.now(),
+                uid: how.uid,
+                is_update: file
+                    .opener
+                    .get()
+                    .is_some_and(|it| it.updates && Some(it.uid) == how.uid),
+                is_tentative: is_through,
+            };
+            let segment_bytes = self.cx.options.segment_bytes;
+            let filled = state.data.write(write, segment_bytes as usize);
             if filled as u64 >= segment_bytes {
                 self.data.seal(inode, &mut state, true);
             }
@@ -192,17 +205,17 @@ impl Kernel {
         let progress = || self.data.store().taken_bytes() + budget.given_back();
         let mut hope = (Instant::now(), progress());
         loop {
-            let privileges = inode.lock().privileges;
+            let privileges = inode.state().privileges;
             if privileges == Privileges::Unknown {
                 let attr = self.names.get_attr(inode.ino).await?;
-                inode.lock().saw(&attr.attr, attr.at, true);
+                inode.state().saw(&attr.attr, attr.at, true);
             }
-            if inode.lock().privileges == Privileges::Some {
+            if inode.state().privileges == Privileges::Some {
                 self.names
                     .drop_privileges(inode, how.kill_suidgid, caller)
                     .await?;
             }
-            if how.append && inode.lock().content.is_none() {
+            if how.append && inode.state().content.is_none() {
                 self.data.reader.fetch_extents(inode, 0).await?;
             }
             if how.uid.is_some() && self.fits_after_all(inode).await {
@@ -280,17 +293,17 @@ impl Kernel {
             && self.cx.holds_write_lease(inode.ino)
             && data.reservations.reserve(inode).await
             && data.stager.stage_for_sync(inode).await?;
-        let mut state = inode.lock();
+        let mut state = inode.state();
         // Without a reservation, the file was flushed meanwhile and the dirty data is newer.
         if is_staged && data.reservations.reservation_of(&state).is_some() {
-            state.pieces.promise.is_unacknowledged = false;
+            state.data.deferral.acknowledge_sync();
         }
         Ok(is_staged)
     }
 
     /// Whether the file's data was rejected for lack of space, which is reserved for it now.
     pub(super) async fn fits_after_all(&self, inode: &Inode) -> bool {
-        let is_refused = inode.lock().is_refused();
+        let is_refused = inode.state().data.health.is_refused();
         is_refused && self.data.reservations.reserve_rejected(inode).await
     }
 
@@ -322,7 +335,7 @@ impl Kernel {
 
     /// Proposes `op`, which changes the content in a way that only the server can tell.
     async fn replace_content(&self, inode: &Inode, caller: Caller, op: Op) -> FsResult<Changed> {
-        let privileged = inode.lock().privileges != Privileges::None;
+        let privileged = inode.state().privileges != Privileges::None;
         if privileged {
             self.names.drop_foreign_setgid(inode.ino, caller).await?;
         }
@@ -333,7 +346,7 @@ impl Kernel {
         }
         let attr = changed.reply.attr.ok_or(Errno::IO)?;
         let before = {
-            let (mut state, current) = (inode.lock(), self.cx.is_current(&changed));
+            let (mut state, current) = (inode.state(), self.cx.is_current(&changed));
             state.moved(&attr, changed.at, current, |it| it.extents.clear())
         };
         if let Some(before) = before {
@@ -427,7 +440,7 @@ impl Kernel {
 
 /// `grep` and `cp` look for holes in every file. `None`: the leader has to be asked.
 fn seek_in_known_extents(inode: &Inode, offset: u64, seek: Seek) -> Option<FsResult<u64>> {
-    let state = inode.lock();
+    let state = inode.state();
     let content = state.content.as_ref()?;
     // The whole rest is planned, so a walk through a large sparse file would take quadratic time.
     if content.size.checked_sub(offset)? > SEEK_KNOWN_BYTES_MAX || offset == content.size {

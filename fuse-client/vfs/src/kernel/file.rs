@@ -1,6 +1,6 @@
 //! Open files: open, create, release.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use blockstore::{ReadAhead, ReadAheadOptions};
@@ -14,10 +14,9 @@ use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
-use crate::handoff::OpenFile;
 use crate::inode::{Content, Inode, Trouble};
-use crate::journal::Kind;
 use crate::ledger::Created;
+use crate::log::OpenFile;
 use crate::names::attr::OnLoss;
 use crate::types::NewNode;
 use crate::types::{AttrChange, SetTime};
@@ -72,42 +71,20 @@ impl Kernel {
             bytes_min: ReadAheadOptions::default().bytes_min.min(max),
             bytes_max: max,
         };
-        let kind = match file {
-            OpenFile {
-                is_broken: true, ..
-            } => Kind::broken(file.is_writable),
-            OpenFile {
-                is_writable: true, ..
-            } => Kind::Writer,
-            _ => Kind::Reader,
-        };
         let handle = FileHandle {
-            mark: self.journal.mark(kind, inode.ino, file.handle),
+            entry: Mutex::new(Some(self.log.entry())),
             inode,
             read_ahead: Mutex::new(ReadAhead::new(options)),
             is_writable: file.is_writable,
-            updater: file.updater.map_or_else(OnceLock::new, OnceLock::from),
+            opener: file.opener.map_or_else(OnceLock::new, OnceLock::from),
             syncs_writes: AtomicBool::new(file.syncs_writes),
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(file.is_broken),
             number: file.handle,
             read_failure: Mutex::default(),
         };
+        handle.record();
         self.files.insert_as(file.handle, Arc::new(handle));
-    }
-
-    /// The open files with their locks, for a successor.
-    pub(crate) fn save_files(&self) -> Vec<OpenFile> {
-        let save = |file: Arc<FileHandle>| OpenFile {
-            handle: file.number,
-            ino: file.inode.ino,
-            is_writable: file.is_writable,
-            updater: file.updater.get().copied(),
-            syncs_writes: file.syncs_writes.load(Ordering::Relaxed),
-            is_broken: file.lost_lock().is_some(),
-            ..self.locks.save(file.number)
-        };
-        self.files.all().into_iter().map(save).collect()
     }
 
     /// Takes over a file that the predecessor had open.
@@ -121,7 +98,9 @@ impl Kernel {
         self.locks.restore(file);
         if self.cx.session().has_locks(Ino(file.ino)) {
             self.locked_ranges.inherited(file.ino);
-            self.note_locked(file.ino);
+            if file.has_owners() {
+                self.note_locked(file.handle, file.ino);
+            }
         }
     }
 
@@ -205,9 +184,9 @@ impl Kernel {
             known
         };
         self.cx.metrics.cache_hits.inc();
-        let mut state = inode.lock();
+        let mut state = inode.state();
         // The size after a queued commit is not that of committed content.
-        if state.batches.queued.is_none() {
+        if state.data.deferral.queued().is_none() {
             state.saw(&attr, at, false);
             if at >= state.content_floor && generation == cache.generation() {
                 state.content.get_or_insert_with(|| Content::of(&attr));
@@ -220,7 +199,7 @@ impl Kernel {
     /// The inode still has the state that the create gave it.
     fn open_uncreated(&self, inode: &Inode, how: OpenHow) -> Option<(v1::Attr, Open<'_>)> {
         let (ino, session) = (inode.ino, self.cx.session());
-        let is_clean = inode.lock().pieces.is_empty();
+        let is_clean = inode.state().data.is_empty();
         if how.write || how.truncate || is_clean || !session.holds_write_lease(Ino(ino)) {
             return None;
         }
@@ -260,11 +239,11 @@ impl Kernel {
         }
         self.cx.space.saw(ino, opened.scope);
         if let Some(room) = opened.quota_room.or_else(|| again?.quota_room()) {
-            inode.lock().quota_room = room;
+            inode.state().quota_room = room;
         }
         if let Some(page) = &opened.extents {
             self.data.store().note_elsewhere(&page.elsewhere);
-            let mut state = inode.lock();
+            let mut state = inode.state();
             state.learn(&attr, at, 0..page.complete_to, &page.extents);
         }
         Ok((attr, open))
@@ -282,7 +261,12 @@ impl Kernel {
         if self.data.has_dropped(ino) {
             return Err(Errno::STALE);
         }
-        let trouble = inode.lock().trouble.filter(|_| !how.truncate);
+        let trouble = inode
+            .state()
+            .data
+            .health
+            .trouble()
+            .filter(|_| !how.truncate);
         if let Some(lost) = trouble.and_then(Trouble::lost) {
             return Err(lost);
         }
@@ -291,7 +275,7 @@ impl Kernel {
             self.data.flush(inode).await?;
         }
         // No hold begins over uncommitted writes: it would have them refused for what others wrote beside them before.
-        let holds = how.write && inode.lock().pieces.is_empty();
+        let holds = how.write && inode.state().data.is_empty();
         let is_cold = self.cx.coherence.ahead.lock().take_unopened(ino) && !how.write;
         let covered = (!is_cold).then(|| self.open_covered(inode, holds));
         let (attr, opened) = match covered
@@ -400,7 +384,7 @@ impl Kernel {
             return None;
         }
         {
-            let mut state = inode.lock();
+            let mut state = inode.state();
             state.saw(&entry.attr, entry.at, false);
             state.quota_room = quota_room.unwrap_or(u64::MAX);
             if state.content.is_none() && entry.at >= state.content_floor {
@@ -419,11 +403,13 @@ impl Kernel {
 
     pub(crate) async fn release(&self, handle: u64) -> FsResult<()> {
         let file = self.files.remove(handle)?;
+        // It leaves the log when this call ends, even if a background task still refers to it.
+        let _entry = file.entry.lock().take();
         self.locks.will_end(handle);
         let inode = &file.inode;
         self.cx.coherence.views.released(inode.ino, handle);
         let forgotten = {
-            let mut state = inode.lock();
+            let mut state = inode.state();
             // Nobody can read it any more, here or, under the write lease, elsewhere. Storing it may not even be possible: what
             // was written past a limit would be kept for ever.
             let forgotten =
@@ -438,11 +424,11 @@ impl Kernel {
         }
         // A close has just reported rejected data, and the flusher tries again.
         let unsafe_data = {
-            let mut state = inode.lock();
-            if file.is_writable && state.failure().is_some() {
-                state.writer_gave_up();
+            let mut state = inode.state();
+            if file.is_writable && state.data.health.failure().is_some() {
+                state.data.writer_gave_up();
             }
-            !state.pieces.is_empty() && !state.is_rejected()
+            !state.data.is_empty() && !state.data.is_rejected()
         };
         if unsafe_data
             && self.close_flushes(&file)
@@ -458,7 +444,7 @@ impl Kernel {
         let _adoption = self.adoption.read().await;
         self.take_back(inode);
         // Two handles may have been closed at once.
-        if inode.lock().unlinked {
+        if inode.state().unlinked {
             self.data.orphaned(inode.ino);
         }
         unlocked

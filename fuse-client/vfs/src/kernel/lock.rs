@@ -1,7 +1,6 @@
 //! fcntl and flock locks, across mounts.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -14,11 +13,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::Kernel;
+use crate::buffer::fence::Fence;
 use crate::cancel;
 use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
-use crate::handoff::{LockOwner, OpenFile, Slot, Slots, record_session};
-use crate::journal::Kind;
+use crate::handoff::record_session;
+use crate::log::{Entry, LockOwner, Log, OpenFile, Record};
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
 /// after this time: FUSE does not say whether a close was the last one. If its RELEASE takes longer, the
@@ -33,15 +33,14 @@ pub(super) struct FileLocks {
     held: Mutex<HashMap<u64, Held>>,
     /// Counts handles whose locks have ended; also touched when those of one are about to.
     ended: watch::Sender<u64>,
-    /// Where locks are recorded for the next worker, if there can be one.
-    slots: OnceLock<Arc<Slots>>,
+    log: Log,
 }
 
 #[derive(Debug)]
 struct Held {
     ino: u64,
     /// The kernel's lock owners, and whether it is about flock; processes among them until they close the file.
-    owners: HashMap<(u64, bool), Option<Slot>>,
+    owners: HashMap<(u64, bool), Entry>,
     /// One of them has had a write lock.
     was_exclusive: bool,
     open: Open,
@@ -68,29 +67,31 @@ enum Open {
 }
 
 impl FileLocks {
+    pub(super) fn new(log: &Log) -> Self {
+        Self {
+            log: log.clone(),
+            ..Self::default()
+        }
+    }
+
     fn granted(&self, handle: u64, ino: u64, lock: &LockRange) {
         let mut held = self.held.lock();
         let held = held.entry(handle).or_insert_with(|| Held::of(ino));
         held.was_exclusive |= lock.kind == v1::LockKind::Write;
         held.open = Open::Yes;
         let owner = (lock.owner, lock.flock);
-        let slot = self.record(handle, owner, held.was_exclusive);
-        held.owners.insert(owner, slot);
+        let entry = self.record(handle, owner, held.was_exclusive);
+        held.owners.insert(owner, entry);
     }
 
-    fn record(
-        &self,
-        handle: u64,
-        (owner, flock): (u64, bool),
-        was_exclusive: bool,
-    ) -> Option<Slot> {
+    fn record(&self, handle: u64, (owner, flock): (u64, bool), was_exclusive: bool) -> Entry {
         let owner = LockOwner {
             handle,
             owner,
             flock,
             was_exclusive,
         };
-        Some(owner.record_in(self.slots.get()?))
+        self.log.add(Record::LockOwner(owner))
     }
 
     /// Keeps the late release of a closed file from ending the lock that `handle` is about to ask
@@ -109,8 +110,8 @@ impl FileLocks {
                 };
                 if open == Open::Yes {
                     let held = all.entry(handle).or_insert_with(|| Held::of(ino));
-                    let slot = self.record(handle, owner, held.was_exclusive);
-                    held.owners.insert(owner, slot);
+                    let entry = self.record(handle, owner, held.was_exclusive);
+                    held.owners.insert(owner, entry);
                     return;
                 }
             }
@@ -118,27 +119,16 @@ impl FileLocks {
         }
     }
 
-    /// The fields of an open file that are about its locks.
-    pub(super) fn save(&self, handle: u64) -> OpenFile {
-        let held = self.held.lock();
-        let Some(held) = held.get(&handle) else {
-            return OpenFile::default();
-        };
-        let owners = |flock| held.owners.keys().filter(move |it| it.1 == flock);
-        OpenFile {
-            fcntl_owners: owners(false).map(|it| it.0).collect(),
-            flock_owners: owners(true).map(|it| it.0).collect(),
-            was_locked_exclusively: held.was_exclusive,
-            ..OpenFile::default()
-        }
-    }
-
     pub(super) fn restore(&self, file: &OpenFile) {
         let fcntl = file.fcntl_owners.iter().map(|owner| (*owner, false));
         let flock = file.flock_owners.iter().map(|owner| (*owner, true));
+        let record = |owner| self.record(file.handle, owner, file.was_locked_exclusively);
         let held = Held {
             ino: file.ino,
-            owners: fcntl.chain(flock).map(|owner| (owner, None)).collect(),
+            owners: fcntl
+                .chain(flock)
+                .map(|owner| (owner, record(owner)))
+                .collect(),
             was_exclusive: file.was_locked_exclusively,
             // The release of its last descriptor may be waiting in the kernel.
             open: Open::Perhaps,
@@ -297,21 +287,24 @@ impl LockRange {
 }
 
 impl Kernel {
-    /// Records the session, its locks and their owners in `slots` from now on.
-    pub(crate) fn record_locks(&self, slots: Arc<Slots>) {
-        record_session(&self.cx.session(), self.locks.slots.get_or_init(|| slots));
-        for (handle, held) in &mut *self.locks.held.lock() {
-            for (owner, slot) in &mut held.owners {
-                *slot = self.locks.record(*handle, *owner, held.was_exclusive);
-            }
-        }
-    }
-
     /// Records `next` in place of the session that has ended, whose locked files fail by now.
     pub(crate) fn record_next_session(&self, next: &Session) {
-        if let Some(slots) = self.locks.slots.get() {
-            self.cx.session().record_in(None);
-            record_session(next, slots);
+        self.cx.session().record_in(None);
+        record_session(next, &self.log);
+    }
+
+    /// What it costs that the session has ended.
+    pub(crate) fn fence(&self) -> Fence {
+        let (lockers, session) = (self.lockers.lock(), self.cx.session());
+        let locked: HashSet<u64> = session.locked().iter().map(|ino| ino.0).collect();
+        let unknown = HashSet::from([None]);
+        let users = locked
+            .iter()
+            .flat_map(|ino| lockers.get(ino).unwrap_or(&unknown));
+        Fence {
+            users: users.copied().collect(),
+            had_write_lock: session.has_write_lock(),
+            locked,
         }
     }
 
@@ -352,7 +345,7 @@ impl Kernel {
             cancel::too_late();
             let before = self.locked_ranges.strongest(ino, &lock);
             self.locks.granted(handle, ino, &lock);
-            self.note_locked(ino);
+            self.note_locked(handle, ino);
             self.locked_ranges.set(ino, &lock);
             let revalidated = self.refresher.granted(ino).await;
             // A call that fails takes its lock back, but never one that the owner had before.
@@ -380,8 +373,8 @@ impl Kernel {
         // SQLite changes its mapped index in every transaction. While no other host has the file
         // open, the recall of the delegation commits such pages soon enough.
         let is_only_mapped = {
-            let state = inode.lock();
-            !state.pieces.is_empty() && state.writer.is_none()
+            let state = inode.state();
+            !state.data.is_empty() && state.data.writer().is_none()
         };
         if is_only_mapped && self.data.may_defer(inode) {
             return flushed;
@@ -389,16 +382,18 @@ impl Kernel {
         self.sync(file).await.and(flushed)
     }
 
-    pub(super) fn note_locked(&self, ino: u64) {
-        self.locked.lock().set(Kind::Locked, ino);
+    pub(super) fn note_locked(&self, handle: u64, ino: u64) {
+        let file = self.files.get(handle).ok();
+        let user = file.and_then(|file| Some(file.opener.get()?.uid));
+        self.lockers.lock().entry(ino).or_default().insert(user);
         self.cx.coherence.set_locked(ino, true);
     }
 
-    /// The session is asked under the journal's lock, so a concurrent grant keeps its mark.
+    /// The session is asked under the lock of `lockers`, so a concurrent grant keeps its user.
     fn note_unlocked(&self, ino: u64) {
-        let mut locked = self.locked.lock();
+        let mut lockers = self.lockers.lock();
         if !self.cx.session().has_locks(Ino(ino)) {
-            locked.clear(ino);
+            lockers.remove(&ino);
             self.locked_ranges.clear(ino);
             self.cx.coherence.set_locked(ino, false);
         }

@@ -26,9 +26,8 @@ impl Kernel {
             };
             let began = Instant::now();
             let mut closed = self.cx.coherence.inodes.all();
-            closed
-                .retain(|it| it.ino != locked && it.lock().pieces.mapping.closed_at >= Some(since));
-            closed.retain(|it| !it.lock().unlinked);
+            closed.retain(|it| it.ino != locked && it.state().mapping.closed_at >= Some(since));
+            closed.retain(|it| !it.state().unlinked);
             for inode in &closed {
                 let flushed = self.refresher.flush_mappings(inode.ino).await;
                 // A RELEASE follows the last page, and the file may be gone after it.
@@ -36,7 +35,7 @@ impl Kernel {
                     flushed?;
                 }
             }
-            closed.retain(|it| it.lock().pieces.has_closed_mapped_data());
+            closed.retain(|it| it.state().has_closed_mapped_data());
             if !closed.is_empty() {
                 self.names.sync_files(closed).await?;
             }
@@ -48,7 +47,7 @@ impl Kernel {
     /// Notes the `close` of a descriptor that may leave a mapping behind.
     pub(super) fn note_close(&self, inode: &Inode) {
         if self.refresher.may_be_mapped(inode.ino) {
-            inode.lock().pieces.mapping.closed_at = Some(Instant::now());
+            inode.state().mapping.closed_at = Some(Instant::now());
         }
     }
 

@@ -71,7 +71,7 @@ impl Kernel {
     /// fails, because a link that timed out may still take effect.
     pub(crate) fn prepare_link(&self, ino: u64) -> FsResult<()> {
         if let Some(inode) = self.cx.coherence.inodes.get(ino) {
-            inode.lock().unlinked = false;
+            inode.state().unlinked = false;
         }
         // An O_PATH descriptor can outlive the last close, which discarded the data.
         match self.data.has_dropped(ino) {

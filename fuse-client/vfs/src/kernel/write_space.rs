@@ -40,14 +40,17 @@ impl Kernel {
     ) -> BoxFuture<'a, FsResult<Option<u32>>> {
         Box::pin(async move {
             let (inode, must_fit) = (&file.inode, self.must_fit(how, data));
-            let promise = inode.lock().pieces.promise;
-            if promise.is_writing_through {
+            let (is_writing_through, is_reserved) = {
+                let state = inode.state();
+                (state.is_writing_through, state.reservation.is_some())
+            };
+            if is_writing_through {
                 drop(cancel::point(inode.changing.lock()).await?);
                 return Ok(None);
             }
             let (session, reservations) = (self.cx.session(), &self.data.reservations);
             let reserve = || reservations.reserve_write(inode, data.len().max(1) as u64);
-            if !must_fit && promise.reservation.is_none() || reserve().await {
+            if !must_fit && !is_reserved || reserve().await {
                 return Ok(None);
             }
             if !must_fit {
@@ -89,10 +92,10 @@ impl Kernel {
         // Nobody else may flush or stage data that can still be taken back.
         let _changing = cancel::point(inode.changing.lock()).await?;
         let _staging = inode.staging.lock().await;
-        inode.lock().pieces.promise.is_writing_through = true;
+        inode.state().is_writing_through = true;
         scopeguard::defer! {
             self.data.settle(inode);
-            inode.lock().pieces.promise.is_writing_through = false;
+            inode.state().is_writing_through = false;
         }
         self.data.flush_locked(inode).await?;
         cancel::check()?;
@@ -105,12 +108,11 @@ impl Kernel {
         if flushed.is_err() && self.fits_after_all(inode).await {
             flushed = self.data.flush_locked(inode).await;
         }
-        let mut state = inode.lock();
+        let mut state = inode.state();
         // A commit without a response may still take effect, so its data stays.
-        if flushed.is_err() && !state.pieces.tail.is_unanswered() {
-            state.pieces.clear();
-            state.batches.clear();
-            (state.mtime, state.retry, *written) = (None, None, None);
+        if flushed.is_err() && !state.data.is_in_doubt() {
+            state.data.discard();
+            *written = None;
         }
         drop(state);
         if flushed.is_err() {

@@ -3,7 +3,7 @@
 use crate::cause::Cause;
 use crate::errno::Errno;
 
-/// A call that reports a loss. The journal and the snapshot store these numbers. Earlier releases
+/// A call that reports a loss. The log and the snapshot store these numbers. Earlier releases
 /// have used the missing ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flag {
@@ -172,7 +172,6 @@ impl Loss {
         self.only(&[Flag::Uncreated])
     }
 
-    /// Fits into the 56 bits of a journal slot.
     pub(crate) fn encode(self) -> u64 {
         let errno = u64::from(self.errno.number() as u16);
         (self.cause as u64) << 48 | errno << 32 | u64::from(self.flags)

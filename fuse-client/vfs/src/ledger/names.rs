@@ -4,7 +4,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::journal::{Journal, Kind, Mark};
+use crate::log::{Entry, Log, Record};
 
 /// The directory was made again under a lost name. The names in its predecessor are recorded
 /// under that one's inode number, which nobody knows any more.
@@ -15,8 +15,8 @@ const ANY: u64 = 1;
 pub(crate) struct LostName {
     #[prost(uint64, tag = "1")]
     pub(crate) ino: u64,
-    /// [`ANY`], or the hash of a name. A hash fits into the crash journal, and a collision within
-    /// one directory only reports a loss for the wrong one of two files.
+    /// [`ANY`], or the hash of a name. A collision within one directory only reports a loss for the
+    /// wrong one of two files.
     #[prost(uint64, tag = "2")]
     pub(crate) hash: u64,
 }
@@ -32,24 +32,19 @@ impl LostName {
     pub(super) fn any_in(ino: u64) -> Self {
         Self { ino, hash: ANY }
     }
-
-    /// Makes a crash record this name as lost, until the result is dropped.
-    pub(crate) fn mark(self, journal: &Journal) -> Mark {
-        journal.mark(Kind::Gap, self.ino, self.hash)
-    }
 }
 
 /// The lost names that no program has created again.
 #[derive(Debug, Default)]
 pub(super) struct LostNames {
-    names: HashMap<LostName, Mark>,
+    names: HashMap<LostName, Entry>,
     /// The names that were taken in directories which were made again.
     inherited: HashSet<LostName>,
 }
 
 impl LostNames {
-    pub(super) fn record(&mut self, name: LostName, journal: &Journal) {
-        self.names.insert(name, name.mark(journal));
+    pub(super) fn record(&mut self, name: LostName, log: &Log) {
+        self.names.insert(name, log.add(Record::LostName(name)));
     }
 
     /// Returns whether the name was lost, and forgets it.

@@ -26,7 +26,7 @@ fn a_file_that_an_earlier_release_has_blocked_stays_blocked() {
 }
 
 #[test]
-fn a_rejection_keeps_its_error_through_later_losses_and_the_journal() {
+fn a_rejection_keeps_its_error_through_later_losses_and_the_log() {
     let rejected = Loss::new(Cause::Conflict, Errno::STALE, &[Flag::Use]);
     let both = rejected.followed_by(Loss::of_crashed_operation());
     assert_eq!(both.rejection(), Some(Errno::STALE));

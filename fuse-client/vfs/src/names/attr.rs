@@ -141,15 +141,15 @@ impl Names {
                 Some(_) => Some(inode.staging.lock().await),
                 None => None,
             };
-            if let (Some(lost), OnLoss::Fail) = (inode.lock().lost(), on_loss) {
+            if let (Some(lost), OnLoss::Fail) = (inode.lost(), on_loss) {
                 return Err(lost);
             }
             let (is_dirty, is_at_risk) = {
-                let state = inode.lock();
-                let is_dirty = !state.pieces.is_empty();
+                let state = inode.state();
+                let is_dirty = !state.data.is_empty();
                 let may_be_overtaken =
-                    state.is_late || state.is_held_back() || state.content.is_none();
-                let is_staged = !state.records.is_empty();
+                    state.data.condition(false).is_some() || state.content.is_none();
+                let is_staged = state.data.staged.has_records();
                 (is_dirty, is_staged || is_dirty && may_be_overtaken)
             };
             // Of data that goes nothing needs to be stored, and perhaps it can't be.
@@ -165,29 +165,21 @@ impl Names {
                 // The server limits a commit's time to its own: a time in the future must be set after the data is there.
                 self.data.flush_locked(inode).await?;
             }
-            if change.size.is_some() {
-                // Earlier appends must not move behind the new end, even if the reply is lost.
-                let mut state = inode.lock();
-                state.pieces.tail.pin();
-                state.pieces.notes.truncating_to = change.size;
-            }
-            let truncating =
-                scopeguard::guard((), |()| inode.lock().pieces.notes.truncating_to = None);
+            inode.state().data.truncating(change.size);
+            let truncating = scopeguard::guard((), |()| inode.state().data.truncating(None));
             let changed = self.propose_attr(ino, &change, caller).await?;
             self.forget_opened(&changed, &change, Some(inode));
             let attr = changed.reply.attr.ok_or(Errno::IO)?;
             {
-                let mut state = inode.lock();
+                let mut state = inode.state();
                 if on_loss == OnLoss::Forget {
-                    state.trouble.take_if(|it| it.lost().is_some());
+                    state.data.health.forget_loss();
                 }
-                if change.size == Some(0) && state.lost().is_none() {
+                if change.size == Some(0) && state.data.health.lost().is_none() {
                     self.cx.coherence.ledger.emptied(ino);
                 }
                 if let Some(size) = change.size {
-                    state.pieces.notes.truncating_to = None;
-                    state.pieces.cut(size..u64::MAX);
-                    state.batches.cut_off(size);
+                    state.data.truncate(size);
                     let current = self.cx.is_current(&changed);
                     let before = state.moved(&attr, changed.at, current, |content| {
                         content.extents.truncate(content.size.min(size));
@@ -197,7 +189,7 @@ impl Names {
                         cache.pages_moved(ino, before, attr.data_seq);
                     }
                 }
-                state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
+                state.data.set_mtime(attr.mtime);
                 // Before anything new is written: records of what was cut off must not outlive it.
                 self.data.storage.remove_loose_records(&mut state);
             }
@@ -219,10 +211,10 @@ impl Names {
         // A later commit is to keep the time that is set here.
         let timed = inode.filter(|_| change.mtime.is_some());
         if let Some(inode) = timed {
-            let state = inode.lock();
+            let state = inode.state();
             let in_future =
                 matches!(change.mtime, Some(SetTime::At(at)) if at > self.cx.clock.now());
-            if state.lost().is_some() || (in_future && !state.pieces.is_empty()) {
+            if state.data.health.lost().is_some() || (in_future && !state.data.is_empty()) {
                 return Ok(None);
             }
         }
@@ -245,11 +237,10 @@ impl Names {
         };
         let attr = changed?;
         if let Some(inode) = inode.filter(|_| change.mode.is_some()) {
-            inode.lock().privileges = Privileges::Unknown;
+            inode.state().privileges = Privileges::Unknown;
         }
         if let Some(inode) = timed {
-            let mut state = inode.lock();
-            state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
+            inode.state().data.set_mtime(attr.mtime);
         }
         Ok(Some((attr, at)))
     }
@@ -261,7 +252,7 @@ impl Names {
             && let Some(opened) = self.cx.coherence.inodes.get(ino)
             && !known.is_some_and(|known| known.is(&opened))
         {
-            opened.lock().invalidate_content(changed.at);
+            opened.state().invalidate_content(changed.at);
         }
     }
 

@@ -33,7 +33,7 @@ impl Names {
         let inodes = &self.cx.coherence.inodes;
         self.cx.coherence.ledger.check(ino, Flag::Publish)?;
         match inodes.get(ino) {
-            Some(inode) if inode.lock().pieces.is_empty() => self.data.flush(&inode).await,
+            Some(inode) if inode.state().data.is_empty() => self.data.flush(&inode).await,
             Some(inode) => {
                 let data = self.data.clone();
                 self.wait_for(async move { data.flush(&inode).await })
@@ -128,7 +128,7 @@ impl Names {
         let tree = Scope::Tree(found.attr.ino);
         let (names, mut files) = (self.clone(), self.dirty_files(tree).await?);
         // No close has acknowledged this data. It would block renames until there is free space.
-        files.retain(|inode| !inode.lock().is_rejected());
+        files.retain(|inode| !inode.state().data.is_rejected());
         let committed = self
             .wait_for(async move { names.commit_files(files).await })
             .await?;

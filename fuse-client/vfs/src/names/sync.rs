@@ -73,8 +73,8 @@ impl Search<'_> {
         }
         // Other links may be anywhere, which matters once the data has been acknowledged.
         let is_acknowledged = |inode: Arc<Inode>| {
-            let state = inode.lock();
-            state.is_held_back() || !state.records.is_empty()
+            let state = inode.state();
+            state.data.deferral.is_held_back() || state.data.staged.has_records()
         };
         Ok(links > 1 && coherence.inodes.get(ino).is_some_and(is_acknowledged))
     }
@@ -135,8 +135,10 @@ impl Names {
         let scope = Scope::Directory(ino);
         let mut closed = self.dirty_files(scope).await?;
         closed.retain(|inode| {
-            let state = inode.lock();
-            state.handles == 0 || state.is_held_back() || state.pieces.has_closed_mapped_data()
+            let state = inode.state();
+            state.handles == 0
+                || state.data.deferral.is_held_back()
+                || state.has_closed_mapped_data()
         });
         let synced = self.sync_files(closed).await;
         let lost = self.report_losses(scope, Flag::FsyncParent).await;
@@ -190,7 +192,7 @@ impl Names {
     pub(crate) fn sync_files(&self, mut files: Vec<Arc<Inode>>) -> BoxFuture<'_, FsResult<()>> {
         Box::pin(async move {
             // Their `close` has reported that there is no space.
-            files.retain(|inode| !inode.lock().is_abandoned());
+            files.retain(|inode| !inode.state().is_abandoned());
             let unstaged = futures::stream::iter(files).map(|inode| async move {
                 (self.data.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
             });
@@ -204,7 +206,7 @@ impl Names {
     pub(super) async fn commit_files(&self, files: Vec<Arc<Inode>>) -> FsResult<()> {
         self.data.seal_all_awaited(&files);
         let sized = files.into_iter().map(|inode| {
-            let bytes = inode.lock().pieces.bytes();
+            let bytes = inode.state().data.pieces().bytes();
             (inode, bytes)
         });
         let groups = futures::stream::iter(self.data.groups(sized.collect()));

@@ -277,14 +277,14 @@ impl Outbox {
             match &queued.change.op {
                 Some(change::Op::SetAttr(op)) if let Some(inode) = inodes.get(op.ino) => {
                     // A commit's answer may have told of those before.
-                    inode.lock().privileges = Privileges::Unknown;
+                    inode.state().privileges = Privileges::Unknown;
                 }
                 Some(change::Op::Create(op)) if let Some(inode) = inodes.get(op.ino) => {
-                    let mut state = inode.lock();
+                    let mut state = inode.state();
                     if let Some(content) = state.content.as_mut().filter(|it| it.data_seq == 0) {
                         content.data_seq = at.seq;
                     }
-                    state.base = state.base.max(Base {
+                    state.data.advance(Base {
                         known_seq: at.seq,
                         data_seq: at.seq,
                     });

@@ -3,26 +3,26 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use proptest::prelude::*;
 
 use super::record::{Frames, StagedRecord};
 use crate::buffer::batches::Upload;
-use crate::buffer::budget::Budget;
-use crate::buffer::pieces::SentPiece;
-use crate::inode::Inode;
+use crate::buffer::shared::facts::Stamp;
+use crate::buffer::tail::End;
+use crate::unflushed::{self, Pass, Sealed, Unflushed};
 
 const FILE_BYTES: usize = 60;
 const PIECE_BYTES_MAX: usize = 64;
 /// Small, so that a file has several records.
 const RECORD_BYTES_MAX: u64 = 20;
-const PASSES_MAX: usize = 4;
 
 type Write = (usize, usize);
 
 /// One file. Each byte is the number of the write that it is of, so that newer ones are greater.
 struct Model {
-    inode: Inode,
+    data: Unflushed,
     writes: u8,
     file: [u8; FILE_BYTES],
     committed: [u8; FILE_BYTES],
@@ -35,7 +35,7 @@ struct Model {
 impl Model {
     fn new() -> Self {
         Self {
-            inode: Inode::new(7, Arc::new(Budget::new(u64::MAX))),
+            data: Unflushed::default(),
             writes: 0,
             file: [0; FILE_BYTES],
             committed: [0; FILE_BYTES],
@@ -49,9 +49,12 @@ impl Model {
         self.writes += 1;
         let end = (at + length).min(FILE_BYTES);
         self.file[at..end].fill(self.writes);
-        let mut state = self.inode.lock();
-        let data = &self.file[at..end];
-        state.pieces.write(at as u64, data, PIECE_BYTES_MAX);
+        let write = unflushed::Write {
+            offset: at as u64,
+            bytes: &self.file[at..end],
+            ..unflushed::Write::default()
+        };
+        self.data.write(write, PIECE_BYTES_MAX);
     }
 
     fn promise(&mut self, content: &[u8; FILE_BYTES]) {
@@ -61,7 +64,7 @@ impl Model {
     }
 
     fn remove_loose_records(&mut self) {
-        for record in self.inode.lock().loose_records() {
+        for record in self.data.loose_records() {
             self.on_disk.remove(&record.number());
         }
         self.crash();
@@ -81,86 +84,50 @@ impl Model {
         );
     }
 
-    /// As `Data::stage`: false if it must be flushed instead.
-    fn stage(&mut self, between: Option<Write>) -> bool {
-        let file = self.file;
-        'passes: for _ in 0..PASSES_MAX {
-            let (hidden, overwrites) = {
-                let mut state = self.inode.lock();
-                if state.records.is_empty() {
-                    state.committed_beside = false;
+    /// As `Stager::stage`: false if it must be flushed instead.
+    fn stage(&mut self, mut between: Option<Write>) -> bool {
+        let (file, mut pass) = (self.file, Pass::default());
+        while self.data.prepare_to_stage() {
+            self.records += 1;
+            let new_record = || Arc::new(StagedRecord::new(self.records, 7, PathBuf::new()));
+            match pass.next(&mut self.data, new_record, RECORD_BYTES_MAX, Instant::now()) {
+                unflushed::Step::Refused => return false,
+                unflushed::Step::Write(record, parts) => {
+                    if let Some(write) = between.take() {
+                        self.write(write);
+                    }
+                    let parts = parts.into_iter().map(|(at, bytes)| (at, bytes.to_vec()));
+                    self.on_disk.insert(record.number(), parts.collect());
+                    record.written(Frames {
+                        base: 0,
+                        entries: Vec::new(),
+                    });
+                    pass.written(&mut self.data, record);
+                    self.crash();
                 }
-                if state.committed_beside {
-                    return false;
+                unflushed::Step::Done => {
+                    self.remove_loose_records();
+                    self.promise(&file);
+                    return true;
                 }
-                state.pieces.freeze_open();
-                (state.pieces.take_hidden(), state.pieces.overwrites())
-            };
-            let (mut first, mut assigned) = (true, false);
-            loop {
-                if !assigned && overwrites != self.inode.lock().pieces.overwrites() {
-                    self.inode.lock().pieces.hide(hidden);
-                    continue 'passes;
-                }
-                self.records += 1;
-                let record = StagedRecord::new(self.records, 7, PathBuf::new());
-                let record = Arc::new(record);
-                let parts = self.inode.lock().pieces.assign(&record, RECORD_BYTES_MAX);
-                if parts.is_empty() {
-                    break;
-                }
-                assigned = !self.inode.lock().pieces.has_unassigned();
-                if let Some(write) = between.filter(|_| first) {
-                    self.write(write);
-                }
-                first = false;
-                let parts = parts.into_iter().map(|(at, bytes)| (at, bytes.to_vec()));
-                self.on_disk.insert(record.number(), parts.collect());
-                record.written(Frames {
-                    base: 0,
-                    entries: Vec::new(),
-                });
-                self.inode.lock().records.push_back(record);
-                self.crash();
             }
-            if overwrites != self.inode.lock().pieces.overwrites() {
-                self.inode.lock().pieces.hide(hidden);
-            } else {
-                drop(hidden);
-            }
-            self.remove_loose_records();
-            self.promise(&file);
-            self.crash();
-            return true;
         }
         false
     }
 
     fn seal(&mut self) {
-        let mut state = self.inode.lock();
-        let state = &mut *state;
-        let batches = &mut state.batches;
-        let frozen = state.pieces.freeze(20, 2, false, || batches.next_number());
-        for (number, frames) in frozen {
-            let pieces = SentPiece::of_frames(number, &frames);
-            batches.seal(number, pieces, Upload::Inline(Arc::new(frames)));
-        }
+        let inline = |frames| Upload::Inline(Arc::new(frames));
+        self.data.seal(20, false, inline);
     }
 
     /// As `Data::flush`, and with `but` as its commits of what is uploaded already, which leave out so many of the newest batches.
     fn flush(&mut self, but: Option<u64>, between: Option<Write>, fails: Option<(usize, bool)>) {
-        let mut hidden = Vec::new();
-        if but.is_none() {
+        let flush = but.is_none().then(|| {
             self.seal();
-            hidden = self.inode.lock().pieces.take_hidden();
-        }
-        let newest = self.inode.lock().batches.last();
-        let last = newest.saturating_sub(but.unwrap_or(0));
-        let sealed = {
-            let mut state = self.inode.lock();
-            state.pieces.begin_commit(last);
-            state.batches.begin_commit(last)
-        };
+            self.data.begin_flush()
+        });
+        let last = Sealed::up_to(self.data.sealed().last.saturating_sub(but.unwrap_or(0)));
+        let sealed = self.data.begin_commit(last);
         if let Some(write) = between {
             self.write(write);
         }
@@ -169,40 +136,28 @@ impl Model {
             if let Some((_, uploaded)) = fails.filter(|(failing, _)| *failing == at) {
                 stored = false;
                 if !uploaded {
-                    let mut state = self.inode.lock();
-                    state.pieces.unsend(number);
-                    state.batches.forget(number);
+                    self.data.take_back(number);
                 }
                 break;
             }
             let Upload::Inline(frames) = upload else {
                 unreachable!("the model seals nothing else");
             };
-            let pieces = self.inode.lock().batches.pieces(number);
+            let pieces = self.data.batches().pieces(number);
             for piece in &pieces {
                 let bytes = &piece.bytes(&frames);
                 self.committed[piece.offset as usize..piece.end() as usize].copy_from_slice(bytes);
             }
             drop(frames);
-            {
-                let mut state = self.inode.lock();
-                let has_records = !state.records.is_empty();
-                if state.pieces.commit(number, &pieces) && has_records {
-                    state.committed_beside = true;
-                }
-                state.batches.committed(number, &pieces);
-            }
+            let (batches, has_records) = ([(number, pieces)], self.data.staged.has_records());
+            self.data
+                .committed(&batches, End::default(), Stamp::default(), has_records);
             self.remove_loose_records();
         }
-        {
-            let mut state = self.inode.lock();
-            match stored {
-                true => {
-                    drop(hidden);
-                    state.pieces.passed(last);
-                }
-                false => state.pieces.hide(hidden),
-            }
+        match flush {
+            Some(flush) => self.data.end_flush(flush, stored),
+            None if stored => self.data.stored(last),
+            None => {}
         }
         self.remove_loose_records();
         if stored && but.is_none() {

@@ -10,7 +10,7 @@ use crate::cause::Cause;
 use crate::cause::Overtaken;
 use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
-use crate::inode::InodeState;
+use crate::inode::FileState;
 use crate::ledger::{Flag, Loss};
 
 impl Upkeep {
@@ -24,11 +24,7 @@ impl Upkeep {
     pub(super) async fn adopt(&self, session: &Session) -> Result<(), ClientError> {
         // First, and without a lock: files that are open here may be yet to be made, and calls that hold locks wait for that.
         self.outbox.send_in(session).await?;
-        let last = self.cx.session();
-        let fence = Fence {
-            locked: last.locked().iter().map(|ino| ino.0).collect(),
-            had_write_lock: last.has_write_lock(),
-        };
+        let fence = self.kernel.fence();
         self.reclaim_early(session, &fence).await;
         // Another mount may be unable to flush a file that is open here. That must not stall this one.
         session.set_reopening(true);
@@ -47,7 +43,7 @@ impl Upkeep {
             // Not while a flush is under way under the old session.
             let _changing = inode.changing.lock().await;
             let opens = {
-                let mut state = inode.lock();
+                let mut state = inode.state();
                 state.forget();
                 state.handles + state.owed_releases
             };
@@ -60,7 +56,7 @@ impl Upkeep {
                 self.open_again(session, inode.ino).await?;
             }
             let is_dirty = {
-                let mut state = inode.lock();
+                let mut state = inode.state();
                 let inodes = &self.cx.coherence.inodes;
                 if found.is_none() {
                     let loss = Loss::new(Cause::Removed, Errno::STALE, &[Flag::Use]);
@@ -69,17 +65,17 @@ impl Upkeep {
                     let flags = [Flag::UseUntilReopened, Flag::List];
                     let loss = Loss::new(Cause::ForcedPromotion, Errno::STALE, &flags);
                     inodes.record_loss(inode.ino, &mut state, loss);
-                    let committed_only = InodeState::default();
+                    let committed_only = FileState::default();
                     self.data
                         .loss_log
                         .report_loss(&inode, &committed_only, Cause::ForcedPromotion);
                 }
-                !state.pieces.is_empty()
+                !state.data.is_empty()
             };
             if !is_dirty {
                 continue;
             }
-            let progress = inode.lock().progress();
+            let progress = inode.state().data.progress();
             let taken = match fence.check(inode.ino, progress) {
                 Err(why) if found.is_some() => Err(why),
                 _ => match self.data.take_up_written(&inode, epoch, &found) {
@@ -125,7 +121,7 @@ impl Upkeep {
             let mut inos = self.deferred_files();
             inos.retain(|&ino| {
                 let inode = self.cx.coherence.inodes.get(ino);
-                inode.is_some_and(|it| fence.check(ino, it.lock().progress()).is_ok())
+                inode.is_some_and(|it| fence.check(ino, it.state().data.progress()).is_ok())
             });
             self.reclaim(session, inos).await;
         }

@@ -57,9 +57,13 @@ impl Upkeep {
             let dirty = self.data.dirty.lock();
             // What was found to be lost is held back no more, and its programs are told.
             // Nor does anybody count on rejected data.
-            failed.retain(|ino| dirty.get(ino).is_some_and(|it| !it.lock().is_rejected()));
+            failed.retain(|ino| {
+                dirty
+                    .get(ino)
+                    .is_some_and(|it| !it.state().data.is_rejected())
+            });
             let first = failed.first().and_then(|ino| dirty.get(ino));
-            first.and_then(|inode| inode.lock().failure())
+            first.and_then(|inode| inode.state().data.health.failure())
         };
         let Some(first) = failed.first() else {
             return (0, String::new());

@@ -62,7 +62,7 @@ impl Upkeep {
         for query in &queries {
             match self.unflushed(query.ino) {
                 None => clean.push(*query),
-                Some((inode, _)) if is_stalled || inode.lock().retry.is_some() => {
+                Some((inode, _)) if is_stalled || inode.state().data.health.is_retrying() => {
                     self.report(&session, *query);
                 }
                 Some(sized) => dirty.push(sized),
@@ -122,8 +122,9 @@ impl Upkeep {
             ..v1::Unflushed::default()
         };
         if let Some((inode, bytes)) = self.unflushed(query.ino) {
-            let state = inode.lock();
-            (report.end, report.bytes, report.mtime) = (state.pieces.end(), bytes, state.mtime);
+            let state = inode.state();
+            (report.end, report.bytes, report.mtime) =
+                (state.data.pieces().end(), bytes, state.data.mtime());
         }
         session.report_unflushed(report);
     }

@@ -127,7 +127,7 @@ impl Upkeep {
                 self.cx.log_of(inode.ino, |path| {
                     tracing::warn!(path, "--recall-wait has expired, so a write delegation is returned without its data: other clients see the last committed version");
                 });
-                inode.lock().let_others_in();
+                inode.state().data.let_others_in();
                 give_back(inode.ino);
             }
         };
@@ -152,9 +152,10 @@ impl Upkeep {
     /// partial file to free space.
     pub(super) fn unflushed(&self, ino: u64) -> Option<(Arc<Inode>, u64)> {
         let inode = self.cx.coherence.inodes.get(ino)?;
-        let state = inode.lock();
-        let is_rejected = state.is_rejected();
-        (!state.pieces.is_empty() && !is_rejected).then(|| (inode.clone(), state.pieces.bytes()))
+        let state = inode.state();
+        let is_rejected = state.data.is_rejected();
+        (!state.data.is_empty() && !is_rejected)
+            .then(|| (inode.clone(), state.data.pieces().bytes()))
     }
 
     /// Like [`Self::unflushed`], for a caller that returns the delegation on `None`. Rejected data
@@ -164,9 +165,9 @@ impl Upkeep {
         if unflushed.is_none()
             && let Some(inode) = self.cx.coherence.inodes.get(ino)
         {
-            let mut state = inode.lock();
-            if state.is_refused() {
-                state.let_others_in();
+            let mut state = inode.state();
+            if state.data.health.is_refused() {
+                state.data.let_others_in();
             }
         }
         unflushed
@@ -202,7 +203,7 @@ impl Upkeep {
             // Retries do not queue behind each other, or the writer's fsync would wait for all.
             let mut due = inodes.clone();
             due.retain(|inode| {
-                let is_retry = inode.lock().retry.is_some();
+                let is_retry = inode.state().data.health.is_retrying();
                 self.is_in_use(session) && (!is_retry || inode.changing.try_lock().is_ok())
             });
             let outcomes = self.flush_apart(due.clone()).await.unwrap_or_else(|error| {
@@ -214,8 +215,8 @@ impl Upkeep {
             }
             inodes.retain(|inode| {
                 // A directory's delegation may have let another close return in the meantime.
-                let is_flushed =
-                    flushes.get(&inode.ino) >= Some(&FLUSHES_MAX) && !inode.lock().is_held_back();
+                let is_flushed = flushes.get(&inode.ino) >= Some(&FLUSHES_MAX)
+                    && !inode.state().data.deferral.is_held_back();
                 let is_done = is_flushed || self.must_flush(inode.ino).is_none();
                 if is_done {
                     give_back(inode.ino);

@@ -41,7 +41,7 @@ impl Upkeep {
         let mut inodes = self.cx.coherence.inodes.all();
         inodes.retain(|inode| {
             let is_delegated = session.owes_write_lease(Ino(inode.ino));
-            inode.lock().condition(is_delegated).is_some()
+            inode.state().data.condition(is_delegated).is_some()
         });
         inodes.iter().map(|inode| inode.ino).collect()
     }
@@ -80,7 +80,7 @@ impl Upkeep {
             if self.outbox.settled(&[ino]).await.is_err() {
                 return (ino, Ok(false));
             }
-            let known_seq = inode.lock().base.known_seq;
+            let known_seq = inode.state().data.base().known_seq;
             (ino, session.reclaim(Ino(ino), known_seq).await)
         });
         let mut asked = asked.buffer_unordered(IN_FLIGHT_MAX);

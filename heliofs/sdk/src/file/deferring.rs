@@ -40,7 +40,7 @@ pub async fn close_deferring(mut file: File) -> Result<bool> {
         let failed = |errno| open.error(Effect::Changes, errno);
         let handle = open.file().map_err(failed)?;
         let closed = open.cx.fs.close(&handle).await;
-        let is_deferred = !handle.inode.lock().pieces.is_empty();
+        let is_deferred = handle.inode.is_dirty();
         open.is_dirty.store(false, Ordering::Relaxed);
         open.cx.unflushed.remove(open.id);
         let released = open.cx.fs.release(open.handle.number).await;

@@ -11,9 +11,10 @@ use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::gettid;
 
-use super::losses::{damage, damage_buffer, losses, unsynced};
-use super::survival::{defer, drop_requests};
+use super::losses::{damage_buffer, losses, unsynced};
+use super::survival::defer_after;
 use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, is_locked, lock_waiter, read_at, upgrade};
+use crate::support::mirror::{catch_up, mirror_of};
 use crate::support::{Mount, Process, noise, wait_for};
 
 const EIO: Option<i32> = Some(libc::EIO);
@@ -133,16 +134,30 @@ fn a_file_that_lost_data_is_not_silently_synced_continued_or_published() {
 #[ignore = "needs root and FUSE"]
 fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
     let mut cluster = cluster();
+    let mirror = mirror_of(&cluster, &cluster.url(), 1, &[]);
+    let replicate = || drop(catch_up(&cluster, &mirror, VOLUME));
+    replicate();
     // Otherwise `source` could lose an update of its access time.
-    let mount = Mount::deferred(&cluster, VOLUME, &["-o", "noatime"]);
-    let directory = mount.join(defer(&cluster, &mount, |directory| {
+    let flags = ["--deferred", "-o", "noatime"];
+    let mount = Mount::of_all(&[(&cluster, VOLUME), (&mirror, VOLUME)], &flags);
+    let directory = mount.join(defer_after(&cluster, &mount, replicate, |directory| {
         fs::create_dir_all(directory.join("sub/deep")).unwrap();
         for name in ["log", "rewritten", "sub/deep/nested"] {
             File::create_new(directory.join(name)).unwrap();
         }
     }));
-    drop_requests(&mut cluster, &mount);
-    damage(&mount, *b"HELIOQ01");
+    // No operation is recovered across a forced promotion.
+    kill(mount.worker(), Signal::SIGSTOP).unwrap();
+    cluster.kill_node(0);
+    mirror
+        .run(&[
+            "mirror",
+            "promote",
+            &mirror.volume_url(VOLUME),
+            "--force",
+            "--i-know-the-source-is-dead",
+        ])
+        .success();
     mount.crash_worker();
     assert!(!directory.join("log").exists());
     // The loss stays known to later workers.

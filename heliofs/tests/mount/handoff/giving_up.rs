@@ -99,6 +99,17 @@ fn a_mount_that_has_given_up_fails_until_the_next_mount_succeeds() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_mount_whose_log_is_damaged_does_not_continue_after_a_crash() {
+    let cluster = cluster();
+    let mount = cluster.mount(VOLUME);
+    super::losses::damage(&mount, *b"HELIOL01");
+    crash_workers(&mount, 1);
+    mount.process.wait_for_line("log is damaged");
+    assert!(!mount.process.log().contains("recovered from a crash"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_has_given_up_can_be_unmounted() {
     let cluster = cluster();
     let mut mount = cluster.mount(VOLUME);

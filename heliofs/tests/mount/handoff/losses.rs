@@ -44,7 +44,7 @@ pub(super) fn damage(mount: &Mount, magic: [u8; 8]) {
 
 /// The next crash loses the write buffer.
 pub(super) fn damage_buffer(mount: &Mount) {
-    damage(mount, *b"HELIOD02");
+    damage(mount, *b"HELIOH01");
 }
 
 /// Commits the files with `content`, and then appends to them without a sync.

@@ -69,6 +69,16 @@ pub(super) fn assert_survived(
 /// Runs `work` in a new directory while the node is frozen, so that all of it is deferred. The
 /// directory has the committed file `source`. Returns its name, and leaves the node frozen.
 pub(super) fn defer(cluster: &Cluster, mount: &Mount, work: fn(&Path)) -> String {
+    defer_after(cluster, mount, || (), work)
+}
+
+/// Like [`defer`], and calls `prepare` once the directory is committed.
+pub(super) fn defer_after(
+    cluster: &Cluster,
+    mount: &Mount,
+    prepare: impl Fn(),
+    work: fn(&Path),
+) -> String {
     let node = cluster.nodes[0].process.as_ref().unwrap();
     let mut attempt = 0;
     // A mount defers only for a second after the last response, which a stall may use up.
@@ -79,6 +89,7 @@ pub(super) fn defer(cluster: &Cluster, mount: &Mount, work: fn(&Path)) -> String
         fs::create_dir(&directory).unwrap();
         fs::write(directory.join("source"), "source").unwrap();
         File::open(&directory).unwrap().sync_all().unwrap();
+        prepare();
         fs::read(directory.join("source")).unwrap();
         node.freeze();
         let (done, finished) = mpsc::channel();
@@ -99,7 +110,7 @@ pub(super) fn defer(cluster: &Cluster, mount: &Mount, work: fn(&Path)) -> String
 
 /// Kills the frozen node with the requests that it has not read, and starts it again. The worker
 /// is stopped first, so that it cannot repeat them.
-pub(super) fn drop_requests(cluster: &mut Cluster, mount: &Mount) {
+fn drop_requests(cluster: &mut Cluster, mount: &Mount) {
     mount.process.freeze();
     cluster.kill_node(0);
     cluster.start_node(0);

@@ -160,7 +160,7 @@ pub(super) async fn leased_open(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) ->
     a.link.set(true, true);
     pause(0..5_000).await;
     // What the open has fetched is no proof that the file is still there.
-    a.fs.file(open.handle)?.inode.lock().forget();
+    a.fs.file(open.handle)?.inode.discard_content();
     let read = open.read_all().await;
     open_files::check("a", &session, &read);
     if read? != b"old" {

@@ -1,4 +1,4 @@
-//! One run of uncommitted bytes, and its entry in the index of shared memory.
+//! One run of uncommitted bytes, and its entry in the log.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Held, Sent};
 use crate::buffer::shared::heap::{Block, Heap};
-use crate::buffer::shared::index::{Entry, Record};
+use crate::buffer::shared::index::{FileIndex, RunEntry};
 
 /// Bytes that can still change. They are private in a client without a keeper.
 #[derive(Debug)]
@@ -73,29 +73,29 @@ pub(super) enum Content {
 #[derive(Debug)]
 pub(super) struct Piece {
     /// It comes first, so that it is erased before the bytes are freed.
-    entry: Option<Entry>,
+    entry: Option<RunEntry>,
     pub(super) content: Content,
 }
 
 impl Piece {
     pub(super) fn open(
-        record: Option<&Record>,
+        index: Option<&FileIndex>,
         offset: u64,
         capacity: usize,
         bytes: &[u8],
     ) -> Self {
-        let run = Run::new(record.map(Record::heap), capacity, bytes);
+        let run = Run::new(index.map(FileIndex::heap), capacity, bytes);
         Self {
-            entry: record.and_then(|record| record.enter(offset, run.bytes())),
+            entry: index.map(|index| index.enter(offset, run.bytes())),
             content: Content::Open(run),
         }
     }
 
-    /// The bytes of `held` are in the heap of `record`, or staged.
-    pub(super) fn frozen(record: Option<&Record>, offset: u64, held: Held) -> Self {
-        let in_memory = record.zip(held.bytes());
+    /// The bytes of `held` are in the heap of `index`, or staged.
+    pub(super) fn frozen(index: Option<&FileIndex>, offset: u64, held: Held) -> Self {
+        let in_memory = index.zip(held.bytes());
         Self {
-            entry: in_memory.and_then(|(record, bytes)| record.enter(offset, bytes)),
+            entry: in_memory.map(|(index, bytes)| index.enter(offset, bytes)),
             content: Content::Frozen { held, sent: None },
         }
     }
@@ -152,11 +152,15 @@ impl Piece {
         // The entry names the former block until the larger one has all bytes.
         let _former = (run.capacity() < filled).then(|| {
             let capacity = (run.capacity() * 2).min(bytes_max).max(filled);
-            let larger = Run::new(self.entry.as_ref().map(Entry::heap), capacity, run.bytes());
+            let larger = Run::new(
+                self.entry.as_ref().map(RunEntry::heap),
+                capacity,
+                run.bytes(),
+            );
             std::mem::replace(run, larger)
         });
         run.extend(fits);
-        if let Some(entry) = &self.entry {
+        if let Some(entry) = &mut self.entry {
             entry.extend_to(run.bytes());
         }
         fits.len()
@@ -166,7 +170,11 @@ impl Piece {
     pub(super) fn split_off(&mut self, at: usize) -> Self {
         let content = match &mut self.content {
             Content::Open(run) => {
-                let rest = Run::new(self.entry.as_ref().map(Entry::heap), 0, &run.bytes()[at..]);
+                let rest = Run::new(
+                    self.entry.as_ref().map(RunEntry::heap),
+                    0,
+                    &run.bytes()[at..],
+                );
                 run.truncate(at);
                 Content::Open(rest)
             }
@@ -182,8 +190,8 @@ impl Piece {
             entry: None,
             content,
         };
-        let in_memory = self.entry.as_ref().zip(rest.in_memory());
-        rest.entry = in_memory.and_then(|(entry, bytes)| entry.split_off(at, bytes));
+        let in_memory = self.entry.as_mut().zip(rest.in_memory());
+        rest.entry = in_memory.map(|(entry, bytes)| entry.split_off(at, bytes));
         rest
     }
 

@@ -1,154 +1,104 @@
-//! What the next worker needs beside a file's bytes to commit them, and its layout. Pure.
+//! What the next worker needs beside a file's bytes to commit them. Pure.
+//!
+//! Later releases read these messages, so fields are only ever added.
+
+use prost::Message;
 
 use crate::base::Base;
 use crate::buffer::fence::Progress;
 
-pub(super) const WORDS: usize = 16;
-
 /// The circumstances under which data was last written or committed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Stamp {
+    #[prost(uint64, tag = "1")]
     pub(crate) epoch: u64,
+    #[prost(uint64, tag = "2")]
     pub(crate) session: u64,
     /// Up to which grant the session's delegations had been revoked.
+    #[prost(uint64, tag = "3")]
     pub(crate) revoked_to: u64,
 }
 
 /// A commit of appends, which takes effect only at the end of one version of the file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct SentAppends {
     /// The `data_seq` of that version.
+    #[prost(uint64, tag = "1")]
     pub(crate) over: u64,
     /// The end of the bytes in the commit.
+    #[prost(uint64, tag = "2")]
     pub(crate) to: u64,
     /// A segment that the commit names, or 0 if all of it is inline.
+    #[prost(uint64, tag = "3")]
     pub(crate) segment: u64,
 }
 
-/// What has happened to a file's buffered data, as far as its bytes do not show that.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Notes {
+/// A copy of the state of [`crate::unflushed::Unflushed`], which explains most of the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Facts {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ino: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) known_seq: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) data_seq: u64,
+    #[prost(message, required, tag = "4")]
     pub(crate) stamp: Stamp,
-    /// A writer has begun to close the file since the last write, while the session surely had its
-    /// locks. It may ignore the result.
+    #[prost(sfixed64, optional, tag = "5")]
+    pub(crate) mtime: Option<i64>,
+    #[prost(uint32, optional, tag = "6")]
+    pub(crate) writer: Option<u32>,
+    #[prost(uint32, optional, tag = "7")]
+    pub(crate) updater: Option<u32>,
+    /// The offsets of the runs count from here, so that appends move in one step.
+    #[prost(uint64, tag = "8")]
+    pub(crate) origin: u64,
+    /// What is beyond this offset belongs to a write that has had no reply.
+    #[prost(uint64, tag = "9")]
+    pub(crate) end: u64,
+    #[prost(uint64, optional, tag = "10")]
+    pub(crate) appended_from: Option<u64>,
+    /// See [`crate::buffer::tail::Tail::is_shared`].
+    #[prost(bool, tag = "11")]
+    pub(crate) is_shared: bool,
+    #[prost(bool, tag = "12")]
+    pub(crate) is_late: bool,
+    #[prost(bool, tag = "13")]
     pub(crate) has_seen_close: bool,
-    /// The buffer has only a write that succeeds with its commit.
+    #[prost(bool, tag = "14")]
     pub(crate) is_tentative: bool,
+    #[prost(bool, tag = "15")]
+    pub(crate) is_fenced: bool,
+    #[prost(uint64, optional, tag = "16")]
+    pub(crate) truncating_to: Option<u64>,
+    #[prost(message, optional, tag = "17")]
+    pub(crate) sent: Option<SentAppends>,
+    /// The file has staged records.
+    #[prost(bool, tag = "18")]
+    pub(crate) is_staged: bool,
+    /// Those records have all of the data, so nothing is lost with the heap.
+    #[prost(bool, tag = "19")]
+    pub(crate) is_all_staged: bool,
+    #[prost(bool, tag = "20")]
+    pub(crate) is_held_back: bool,
     /// A commit in the queue of deferred operations has all of the data.
+    #[prost(bool, tag = "21")]
     pub(crate) is_queued: bool,
     /// That commit has taken effect after the crash of the worker that queued it.
+    #[prost(bool, tag = "22")]
     pub(crate) is_committed: bool,
-    /// A lock that may have protected the data has ended during a crash.
-    pub(crate) is_fenced: bool,
-    /// The size in a truncation that has had no reply.
-    pub(crate) truncating_to: Option<u64>,
-    /// A commit that has had no reply.
-    pub(crate) sent: Option<SentAppends>,
 }
-
-/// See the module.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Facts {
-    pub(crate) ino: u64,
-    pub(crate) base: Base,
-    /// As in a commit, where 0 means that there is none.
-    pub(crate) mtime: i64,
-    pub(crate) writer: Option<u32>,
-    pub(crate) is_late: bool,
-    pub(crate) is_held_back: bool,
-    pub(crate) is_staged: bool,
-    pub(crate) notes: Notes,
-    /// The index counts offsets from here, so that appends move with one store.
-    pub(in crate::buffer) origin: u64,
-    /// What is beyond this offset belongs to a write that has had no reply.
-    pub(in crate::buffer) end: u64,
-    pub(in crate::buffer) appended_from: Option<u64>,
-    /// See [`crate::buffer::tail::Tail::is_shared`].
-    pub(crate) is_shared: bool,
-}
-
-/// No offset or user ID is this large.
-const NONE: u64 = u64::MAX;
 
 impl Facts {
-    pub(crate) fn progress(self) -> Progress {
-        Progress::of(
-            self.is_staged,
-            self.is_held_back || self.notes.has_seen_close,
-        )
-    }
-
-    pub(super) fn encode(self) -> [u64; WORDS] {
-        let notes = self.notes;
-        let flags = [
-            self.is_late,
-            self.is_held_back,
-            self.is_staged,
-            self.is_shared,
-            notes.has_seen_close,
-            notes.is_tentative,
-            notes.is_queued,
-            notes.is_committed,
-            notes.is_fenced,
-        ];
-        [
-            self.ino,
-            flags
-                .iter()
-                .rfold(0, |word, flag| word << 1 | u64::from(*flag)),
-            self.base.known_seq,
-            self.base.data_seq,
-            self.mtime.cast_unsigned(),
-            self.writer.map_or(NONE, u64::from),
-            self.origin,
-            self.end,
-            self.appended_from.unwrap_or(NONE),
-            notes.stamp.epoch,
-            notes.stamp.session,
-            notes.stamp.revoked_to,
-            notes.truncating_to.unwrap_or(NONE),
-            notes.sent.map_or(NONE, |sent| sent.to),
-            notes.sent.map_or(0, |sent| sent.over),
-            notes.sent.map_or(0, |sent| sent.segment),
-        ]
-    }
-
-    pub(super) fn decode(words: &[u64]) -> Self {
-        let flag = |bit: u32| words[1] >> bit & 1 != 0;
-        let optional = |word: usize| Some(words[word]).filter(|it| *it != NONE);
-        Self {
-            ino: words[0],
-            is_late: flag(0),
-            is_held_back: flag(1),
-            is_staged: flag(2),
-            is_shared: flag(3),
-            base: Base {
-                known_seq: words[2],
-                data_seq: words[3],
-            },
-            mtime: words[4].cast_signed(),
-            writer: u32::try_from(words[5]).ok(),
-            origin: words[6],
-            end: words[7],
-            appended_from: optional(8),
-            notes: Notes {
-                has_seen_close: flag(4),
-                is_tentative: flag(5),
-                is_queued: flag(6),
-                is_committed: flag(7),
-                is_fenced: flag(8),
-                stamp: Stamp {
-                    epoch: words[9],
-                    session: words[10],
-                    revoked_to: words[11],
-                },
-                truncating_to: optional(12),
-                sent: optional(13).map(|to| SentAppends {
-                    to,
-                    over: words[14],
-                    segment: words[15],
-                }),
-            },
+    pub(crate) fn base(self) -> Base {
+        Base {
+            known_seq: self.known_seq,
+            data_seq: self.data_seq,
         }
+    }
+
+    pub(crate) fn progress(self) -> Progress {
+        let is_closed = self.is_held_back || self.has_seen_close;
+        Progress::of(self.is_staged, is_closed, self.updater)
     }
 }

@@ -1,4 +1,5 @@
-//! The shared memory that has the buffered bytes. It has no layout: the index says what is where.
+//! The shared memory that has the buffered bytes. Beside [`MAGIC`] it has no
+//! layout, because the log says what is where.
 
 #![allow(unsafe_code, reason = "blocks are parts of one mapping")]
 
@@ -7,14 +8,21 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::buddies::{Buddies, CHUNK};
-use crate::journal::memory::{map_words, shared_words};
+use crate::log::memory::{map_words, shared_words};
+
+/// The first word of the file.
+const MAGIC: u64 = u64::from_be_bytes(*b"HELIOH01");
+
+/// Where address 0 is in the file. It is the size of a huge page.
+pub(super) const HEAD_BYTES: u64 = 2 << 20;
+const HEAD_WORDS: usize = HEAD_BYTES as usize / 8;
 
 /// Writes wait while so many bytes are returned to the system.
 const RELEASED_AT_ONCE: u64 = 8 << 20;
@@ -25,6 +33,7 @@ pub(in crate::buffer) struct Heap {
     memory: &'static [AtomicU64],
     file: File,
     buddies: Mutex<Buddies>,
+    was_full: AtomicBool,
 }
 
 impl std::fmt::Debug for Heap {
@@ -40,13 +49,19 @@ impl Heap {
     /// An empty heap of at least `bytes`, and its file.
     pub(super) fn create(bytes: u64) -> io::Result<(Arc<Self>, File)> {
         let bytes = bytes.next_multiple_of(CHUNK);
-        let (memory, file) = shared_words((bytes / 8) as usize)?;
-        let heap = Self {
+        let (words, file) = shared_words(HEAD_WORDS + (bytes / 8) as usize)?;
+        words[0].store(MAGIC, Ordering::Release);
+        let buddies = Buddies::new(bytes, &BTreeSet::new(), false);
+        Ok((Self::new(&words[HEAD_WORDS..], &file, buddies)?, file))
+    }
+
+    fn new(memory: &'static [AtomicU64], file: &File, buddies: Buddies) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
             memory,
             file: file.try_clone()?,
-            buddies: Mutex::new(Buddies::new(bytes, &BTreeSet::new(), false)),
-        };
-        Ok((Arc::new(heap), file))
+            buddies: Mutex::new(buddies),
+            was_full: AtomicBool::new(false),
+        }))
     }
 
     /// Continues the heap of a dead process, of which `places` are in use.
@@ -54,20 +69,19 @@ impl Heap {
         file: &File,
         places: impl Iterator<Item = Range<u64>>,
     ) -> io::Result<(Arc<Self>, Contents)> {
-        let memory = map_words(file)?;
+        let memory = match map_words(file)?.split_at_checked(HEAD_WORDS) {
+            Some((head, memory)) if head[0].load(Ordering::Acquire) == MAGIC => memory,
+            _ => return Err(io::Error::other("it is damaged or has an unknown layout")),
+        };
         let (bytes, mut taken) = (size_of_val(memory) as u64, BTreeSet::new());
         for place in places {
             let chunk = place.start / CHUNK * CHUNK;
             if chunk / CHUNK >= bytes / CHUNK || place.end > chunk + CHUNK {
-                return Err(io::Error::other("its index names bytes that do not exist"));
+                return Err(io::Error::other("the log names bytes that do not exist"));
             }
             taken.insert(chunk);
         }
-        let heap = Arc::new(Self {
-            memory,
-            file: file.try_clone()?,
-            buddies: Mutex::new(Buddies::new(bytes, &taken, true)),
-        });
+        let heap = Self::new(memory, file, Buddies::new(bytes, &taken, true))?;
         let whole = |&chunk: &u64| {
             let block = Block {
                 heap: heap.clone(),
@@ -82,8 +96,14 @@ impl Heap {
 
     /// An empty block with room for `capacity` bytes, unless the heap is full.
     pub(in crate::buffer) fn allocate(self: &Arc<Self>, capacity: usize) -> Option<Block> {
+        let place = self.buddies.lock().take(capacity as u64);
+        if place.is_none() && !self.was_full.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                "the shared memory of the write buffer is full, so a crash of the worker would lose some unflushed writes"
+            );
+        }
         Some(Block {
-            place: self.buddies.lock().take(capacity as u64)?,
+            place: place?,
             heap: self.clone(),
             length: 0,
         })
@@ -107,13 +127,15 @@ impl Heap {
                 return Ok(());
             };
             idle.start = free.end.min(free.start + RELEASED_AT_ONCE);
-            fallocate(&self.file, punch, free.start, idle.start - free.start)?;
+            let (offset, length) = (HEAD_BYTES + free.start, idle.start - free.start);
+            fallocate(&self.file, punch, offset, length)?;
             MutexGuard::unlock_fair(buddies);
         }
     }
 }
 
 /// The chunks in which a dead process has left bytes. Each is free once nothing refers to it.
+#[derive(Default)]
 pub(in crate::buffer) struct Contents(BTreeMap<u64, Bytes>);
 
 impl Contents {

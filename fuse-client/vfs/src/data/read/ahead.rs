@@ -46,7 +46,7 @@ impl Reader {
     pub(super) fn read_ahead(self: &Arc<Self>, file: &FileHandle, range: &Range<u64>, size: u64) {
         self.has_read.store(true, Ordering::Relaxed);
         let locate = |ahead: Range<u64>| {
-            let state = file.inode.lock();
+            let state = file.inode.state();
             let Some(content) = &state.content else {
                 return Ok(Vec::new());
             };

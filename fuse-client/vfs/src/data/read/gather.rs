@@ -18,7 +18,7 @@ use crate::data::handle::FileHandle;
 use crate::data::storage::Storage;
 use crate::data::write::at_end;
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 use crate::outbox::Outbox;
 
 /// Extents per request when a part of the file isn't known.
@@ -44,15 +44,15 @@ struct Plan {
 }
 
 /// Error: the offset from which extents must be fetched.
-fn plan(state: &InodeState, offset: u64, length: u64) -> Result<Plan, u64> {
+fn plan(state: &FileState, offset: u64, length: u64) -> Result<Plan, u64> {
     let content = state.content.as_ref().ok_or(offset)?;
-    let size = content.size.max(state.pieces.end());
+    let size = content.size.max(state.data.pieces().end());
     let end = offset.saturating_add(length).min(size);
     let range = offset..end.max(offset);
     let mut buffered = Vec::new();
     let mut bare = Vec::new();
     let mut at = range.start;
-    state.pieces.visit(range.clone(), |from, seen| {
+    state.data.pieces().visit(range.clone(), |from, seen| {
         if at < from {
             bare.push(at..from);
         }
@@ -196,8 +196,8 @@ impl Reader {
         let mut in_vain = 0;
         let mut wanted = None;
         while in_vain < FETCHES_MAX {
-            at_end::follow(&self.cx, inode, &mut inode.lock());
-            let from = match plan(&inode.lock(), offset, length) {
+            at_end::follow(&self.cx, inode, &mut inode.state());
+            let from = match plan(&inode.state(), offset, length) {
                 Ok(plan) => return Ok(plan),
                 Err(from) => from,
             };

@@ -6,17 +6,16 @@
 //! overwrite those of another client.
 //!
 //! Data that is staged, closed early, late or written under a delegation has a condition of its own
-//! ([`InodeState::condition`]), and does not move.
+//! ([`crate::unflushed::Unflushed::condition`]), and does not move.
 
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Ino;
 use meta_client::ClientError;
 
-use crate::base::Base;
 use crate::buffer::tail::{End, Shift};
 use crate::context::Context;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 
 /// How long a flush competes with other clients for the end before it fails. The data stays
 /// buffered for the next flush.
@@ -24,68 +23,31 @@ const CONTEST_MAX: Duration = Duration::from_secs(10);
 /// It also gets so many attempts, because a slow cluster or an election alone must not fail it.
 const REJECTIONS_MIN: u32 = 100;
 
-impl InodeState {
-    /// Buffers an append at the offset from [`append_offset`].
-    pub(crate) fn append(&mut self, cx: &Context, ino: u64, offset: u64, data: &[u8]) -> usize {
-        let is_shared = self.pieces.is_empty() && !cx.session().owes_write_lease(Ino(ino));
-        let filled = self
-            .pieces
-            .append(offset, data, cx.options.segment_bytes as usize);
-        self.pieces.tail.is_shared |= is_shared;
-        self.pieces.tail.end = self.known_end();
-        filled
-    }
-
-    fn known_end(&self) -> End {
-        match &self.content {
-            Some(content) if content.data_seq >= self.pieces.tail.end.data_seq => End {
-                size: content.size,
-                data_seq: content.data_seq,
-            },
-            _ => self.pieces.tail.end,
-        }
-    }
-
-    fn may_move(&self, is_delegated: bool) -> bool {
-        let is_shared = self.pieces.tail.is_shared && !self.is_late && self.records.is_empty();
-        self.pieces.appended_at().is_some()
-            && !self.pieces.tail.is_unanswered()
-            && !self.is_held_back()
-            && (is_shared || self.condition(is_delegated).is_none())
-    }
-
-    /// The caller holds `changing`, and has checked [`Self::may_move`].
-    fn move_to_end(&mut self, cx: &Context, ino: u64) -> Option<Shift> {
-        let end = self.known_end();
-        self.pieces.tail.end = end;
-        self.pieces.tail.is_shared = true;
-        self.base = self.base.max(Base {
-            known_seq: end.data_seq,
-            data_seq: end.data_seq,
-        });
-        let shift = self.pieces.move_appends(end.size)?;
-        self.batches.shift(shift);
-        cx.coherence.tell_pages(ino);
-        Some(shift)
-    }
+/// The caller holds `changing`, and has checked that the appends may move.
+fn move_to_end(cx: &Context, ino: u64, state: &mut FileState) -> Option<Shift> {
+    let shift = state.data.move_to(state.known_end())?;
+    cx.coherence.tell_pages(ino);
+    Some(shift)
 }
 
 /// Shows this client's programs its appends at the latest known end, unless a flush is running.
-pub(crate) fn follow(cx: &Context, inode: &Inode, state: &mut InodeState) {
-    if let Some(start) = state.pieces.appended_at()
+pub(crate) fn follow(cx: &Context, inode: &Inode, state: &mut FileState) {
+    if let Some(start) = state.data.pieces().appended_at()
         && start != state.known_end().size
-        && state.may_move(cx.session().owes_write_lease(Ino(inode.ino)))
+        && state
+            .data
+            .may_move(cx.session().owes_write_lease(Ino(inode.ino)))
         && let Ok(_changing) = inode.changing.try_lock()
     {
-        state.move_to_end(cx, inode.ino);
+        move_to_end(cx, inode.ino, state);
     }
 }
 
 /// Where the next append is buffered: directly after the earlier ones, so that they move together.
-pub(crate) fn append_offset(cx: &Context, inode: &Inode, state: &mut InodeState) -> u64 {
+pub(crate) fn append_offset(cx: &Context, inode: &Inode, state: &mut FileState) -> u64 {
     follow(cx, inode, state);
-    match state.pieces.appended_at() {
-        Some(_) => state.pieces.end(),
+    match state.data.pieces().appended_at() {
+        Some(_) => state.data.pieces().end(),
         None => state.size(),
     }
 }
@@ -105,16 +67,16 @@ impl Attempts {
         &mut self,
         cx: &Context,
         ino: u64,
-        state: &mut InodeState,
+        state: &mut FileState,
         is_delegated: bool,
     ) -> Option<Shift> {
         self.end = None;
-        if !state.may_move(is_delegated) {
+        if !state.data.may_move(is_delegated) {
             return None;
         }
-        let shift = state.move_to_end(cx, ino);
+        let shift = move_to_end(cx, ino, state);
         // Even a client that has only overwritten so far may append next, so this is never waived.
-        self.end = Some(state.pieces.tail.end);
+        self.end = Some(state.data.pieces().tail.end);
         shift
     }
 
@@ -143,10 +105,9 @@ impl Attempts {
         let (page, at) = cx.session().get_extents(Ino(inode.ino), 0, 1, 1).await?;
         let lacking = || ClientError::Invalid("a page of extents lacks the attributes".to_owned());
         let attr = page.attr.ok_or_else(lacking)?;
-        let mut state = inode.lock();
+        let mut state = inode.state();
         state.saw(&attr, at, false);
-        state.pieces.tail.end = End::of(&attr);
-        state.pieces.tail.is_contended = true;
+        state.data.outrun(End::of(&attr));
         Ok(())
     }
 }

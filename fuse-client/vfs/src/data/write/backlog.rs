@@ -94,9 +94,9 @@ impl Backlog {
     /// Whether the backlog is short enough for this file's `close` to return early.
     pub(crate) async fn backlog_admits(&self, inode: &Inode) -> bool {
         let (bytes, is_inline) = {
-            let state = inode.lock();
+            let state = inode.state();
             (
-                state.pieces.bytes(),
+                state.data.pieces().bytes(),
                 !state.needs_the_bucket(self.inline.inline_bytes_max()),
             )
         };

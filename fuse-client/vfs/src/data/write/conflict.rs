@@ -6,7 +6,7 @@ use heliofs_proto::ids::Ino;
 use crate::cause::{Cause, Overtaken};
 use crate::data::Data;
 use crate::errno::Errno;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 use crate::ledger::{Flag, Loss};
 
 pub use crate::base::Base;
@@ -27,10 +27,10 @@ impl Data {
     pub(super) async fn overtaken(&self, inode: &Inode) -> Refused {
         let leased = self.cx.session().owes_write_lease(Ino(inode.ino));
         let condition = {
-            let mut state = inode.lock();
+            let mut state = inode.state();
             // Those that a reader still had when the lease was returned: they say nothing of what is uncommitted now.
             self.storage.remove_loose_records(&mut state);
-            state.condition(leased)
+            state.data.condition(leased)
         };
         let Some(base) = condition else {
             // The lease was returned while the commit was under way, with all that was written under it.
@@ -40,7 +40,7 @@ impl Data {
         if base.data_seq == 0 {
             match self.cx.session().get_attr(Ino(inode.ino)).await {
                 Ok((attr, at)) if attr.data_seq <= base.known_seq => {
-                    inode.lock().base = Base::of(&attr, at);
+                    inode.state().data.rebase(Base::of(&attr, at));
                     return Refused::Again;
                 }
                 Ok(_) => {}
@@ -54,9 +54,9 @@ impl Data {
     /// A lock is about to end. What could not be stored, of whichever file, is not to cover what is written under the next one.
     pub(crate) fn lock_ends(&self) {
         for inode in self.dirty.lock().values() {
-            let mut state = inode.lock();
-            if state.failure().is_some() || state.retry.is_some() {
-                state.let_others_in();
+            let mut state = inode.state();
+            if state.data.health.failure().is_some() || state.data.health.is_retrying() {
+                state.data.let_others_in();
             }
         }
     }
@@ -64,7 +64,7 @@ impl Data {
     /// A file's uncommitted data will not be stored: every sync says so from now on, as long as it is open. The data is saved in
     /// `staging/conflicts`, unless this mount has seen the file go.
     pub(crate) fn give_over(&self, inode: &Inode, why: Overtaken) {
-        let mut state = inode.lock();
+        let mut state = inode.state();
         let cause = match why {
             Overtaken::Changed | Overtaken::ChangedBeforeSync => Some(Cause::Conflict),
             Overtaken::Superseded => Some(Cause::ForcedPromotion),
@@ -74,7 +74,7 @@ impl Data {
             Overtaken::NotCreated => Some(Cause::CreateRejected),
             Overtaken::Gone => None,
         };
-        if let Some(cause) = cause.filter(|_| !state.pieces.is_empty()) {
+        if let Some(cause) = cause.filter(|_| !state.data.is_empty()) {
             self.loss_log.report_loss(inode, &state, cause);
         }
         let loss = loss_of(&state, why, cause);
@@ -82,8 +82,8 @@ impl Data {
             .coherence
             .inodes
             .record_loss(inode.ino, &mut state, loss);
-        let records = std::mem::take(&mut state.records);
-        let (ino, bytes, staged) = (inode.ino, state.pieces.bytes(), records.len());
+        let records = state.data.staged.take_records();
+        let (ino, bytes, staged) = (inode.ino, state.data.pieces().bytes(), records.len());
         if let Some(why) = cause.map(Cause::explanation) {
             if let Some(staging) = &self.storage.staging {
                 for record in records {
@@ -106,9 +106,7 @@ impl Data {
                 staging.remove(&Vec::from(records));
             }
         }
-        state.pieces.clear();
-        state.batches.clear();
-        state.is_late = false;
+        state.data.give_up();
     }
 
     /// The cluster has rejected the deferred create of `name` in `parent`.
@@ -122,7 +120,7 @@ impl Data {
 }
 
 /// The ledger's entry for the uncommitted data in `state`.
-fn loss_of(state: &InodeState, why: Overtaken, cause: Option<Cause>) -> Loss {
+fn loss_of(state: &FileState, why: Overtaken, cause: Option<Cause>) -> Loss {
     let errno = match why {
         Overtaken::Refused(errno) => errno,
         _ => Errno::STALE,
@@ -131,16 +129,22 @@ fn loss_of(state: &InodeState, why: Overtaken, cause: Option<Cause>) -> Loss {
         return Loss::new(Cause::Removed, errno, &[Flag::Use]);
     };
     let mut loss = Loss::new(cause, errno, &[Flag::List]);
-    if matches!(why, Overtaken::Unlocked | Overtaken::ChangedBeforeSync) && !state.is_held_back() {
+    if matches!(why, Overtaken::Unlocked | Overtaken::ChangedBeforeSync)
+        && !state.data.deferral.is_held_back()
+    {
         // The writer learns of it from every call, but it may have only an unchecked `close` left.
         return loss.with(&[Flag::Publish]);
     }
-    let is_staged = !state.records.is_empty();
-    if why == Overtaken::Superseded && state.handles > 0 && !state.is_held_back() && !is_staged {
+    let is_staged = state.data.staged.has_records();
+    if why == Overtaken::Superseded
+        && state.handles > 0
+        && !state.data.deferral.is_held_back()
+        && !is_staged
+    {
         // As after a lost lock, programs continue with what the new region has.
         return loss.with(&[Flag::UseUntilReopened, Flag::Publish]);
     }
-    if !state.pieces.is_empty() {
+    if !state.data.is_empty() {
         loss = loss.with(&[Flag::FsyncParent, Flag::Syncfs, Flag::RenameTree]);
         if is_staged {
             loss = loss.with(&[Flag::Unmount]);

@@ -9,7 +9,7 @@ mod publishing;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
@@ -29,9 +29,9 @@ use crate::buffer::tail::{End, Shift};
 use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 use crate::meta_cache::Generation;
-use crate::staging::StagedRecord;
+use crate::unflushed::Sealed;
 
 /// Times that a flush uploads again because its segment ids were closed.
 const FENCED_MAX: usize = 3;
@@ -86,7 +86,7 @@ impl<'a> Group<'a> {
         };
         let joins = last.inode.ino == inode.ino;
         // A file that is rejected beside others that are accepted loses its uploads.
-        let shares = |inode: &Inode| !inode.lock().pieces.tail.is_contended;
+        let shares = |inode: &Inode| !inode.state().data.pieces().tail.is_contended;
         self.extents + extents <= COMMIT_EXTENTS_MAX
             && self.inline_bytes + inline_bytes <= COMMAND_BYTES_MAX
             && (joins || self.files.len() < COMMIT_FILES_MAX && shares(inode) && shares(last.inode))
@@ -165,33 +165,23 @@ pub(super) struct Applied<'a> {
     /// The file's size and `data_seq` afterwards.
     pub(super) attr: &'a v1::Attr,
     pub(super) at: Position,
-    /// See [`InodeState::moved`].
+    /// See [`FileState::moved`].
     pub(super) current: bool,
 }
 
 /// A file that is committed together with others, and what became of it.
 struct Flushed<'a> {
     inode: &'a Arc<Inode>,
-    /// The last batch to be committed.
-    last: u64,
+    sealed: Sealed,
     outcome: Result<(), Refused>,
-    /// Staged records over which something was written that is committed now.
-    hidden: Vec<Arc<StagedRecord>>,
-    /// It was written before others were let in; what comes later was not.
-    is_late: bool,
-    /// [`crate::inode::InodeState::early_closes`] when it was sealed.
-    closes: u64,
 }
 
 impl<'a> Flushed<'a> {
-    fn new(inode: &'a Arc<Inode>, last: u64) -> Self {
+    fn new(inode: &'a Arc<Inode>, sealed: Sealed) -> Self {
         Self {
             inode,
-            last,
+            sealed,
             outcome: Ok(()),
-            hidden: Vec::new(),
-            is_late: false,
-            closes: 0,
         }
     }
 }
@@ -200,9 +190,9 @@ impl Data {
     /// Commits a file's data for a caller who waits, so small data goes inline.
     pub(crate) async fn flush(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
         let nothing_left = {
-            let state = inode.lock();
-            let done = state.lost().map_or(Ok(()), Err);
-            state.pieces.is_empty().then_some(done)
+            let state = inode.state();
+            let done = state.data.health.lost().map_or(Ok(()), Err);
+            state.data.is_empty().then_some(done)
         };
         if let Some(done) = nothing_left {
             // Perhaps others have just stored it.
@@ -248,13 +238,13 @@ impl Data {
     ) -> Vec<FsResult<()>> {
         let mut outcomes: Vec<Option<FsResult<()>>> = vec![None; inodes.len()];
         for attempt in 0..FENCED_MAX {
-            let (mut under_way, mut places) = (Vec::new(), Vec::new());
+            let (mut under_way, mut flushes) = (Vec::new(), Vec::new());
             for (place, inode) in inodes.iter().enumerate() {
                 if outcomes[place].is_some() {
                     continue;
                 }
-                let mut state = inode.lock();
-                if let Some(lost) = state.lost() {
+                let mut state = inode.state();
+                if let Some(lost) = state.data.health.lost() {
                     outcomes[place] = Some(Err(lost));
                     continue;
                 }
@@ -263,13 +253,9 @@ impl Data {
                     self.seal_awaited(inode.ino, &mut state);
                 }
                 self.seal(inode, &mut state, false);
-                places.push(place);
-                under_way.push(Flushed {
-                    hidden: state.pieces.take_hidden(),
-                    is_late: state.is_late,
-                    closes: state.early_closes,
-                    ..Flushed::new(inode, state.batches.last())
-                });
+                let flush = state.data.begin_flush();
+                under_way.push(Flushed::new(inode, flush.sealed));
+                flushes.push((place, flush));
             }
             if under_way.is_empty() {
                 break;
@@ -277,28 +263,15 @@ impl Data {
             self.uploader.pack();
             self.commit_sealed(&mut under_way).await;
             let (mut fenced, mut again) = (false, false);
-            for (place, flushed) in places.into_iter().zip(under_way) {
-                let mut state = flushed.inode.lock();
-                match flushed.outcome {
-                    Ok(()) => {
-                        drop(flushed.hidden);
-                        state.pieces.passed(flushed.last);
-                    }
-                    Err(_) => state.pieces.hide(flushed.hidden),
-                }
+            for ((place, flush), flushed) in flushes.into_iter().zip(under_way) {
+                let mut state = flushed.inode.state();
+                state.data.end_flush(flush, flushed.outcome.is_ok());
                 self.storage.remove_loose_records(&mut state);
                 match flushed.outcome {
-                    Ok(()) => {
-                        state.set_failure(None);
-                        state.retry = None;
-                        state.stored_closes = state.stored_closes.max(flushed.closes);
-                        state.is_late &= !flushed.is_late;
-                        outcomes[place] = Some(Ok(()));
-                    }
+                    Ok(()) => outcomes[place] = Some(Ok(())),
                     Err(Refused::Failed(error)) => {
                         self.cx.metrics.flush_failures.inc();
-                        let at_once = (Instant::now(), Duration::ZERO);
-                        state.retry.get_or_insert(at_once);
+                        state.data.health.retry_soon(Instant::now());
                         outcomes[place] = Some(Err(error));
                     }
                     Err(Refused::Fenced) => fenced = true,
@@ -320,7 +293,7 @@ impl Data {
                         "a file is not stored because its commits were rejected repeatedly"
                     );
                 });
-                inode.lock().set_failure(Some(Errno::IO));
+                inode.state().data.health.fail(Errno::IO);
                 Err(Errno::IO)
             });
             flushed.push(outcome.and(self.storage.sync_removed(inode.ino).await));
@@ -330,12 +303,12 @@ impl Data {
 
     /// Commits one file's batches up to `last`. The caller holds `changing`.
     pub(super) async fn commit_up_to(&self, inode: &Arc<Inode>, last: u64) -> Result<(), Refused> {
-        let mut one = [Flushed::new(inode, last)];
+        let mut one = [Flushed::new(inode, Sealed::up_to(last))];
         self.commit_sealed(&mut one).await;
         let [one] = one;
         if one.outcome.is_ok() {
-            let mut state = inode.lock();
-            state.pieces.passed(last);
+            let mut state = inode.state();
+            state.data.stored(one.sealed);
             self.storage.remove_loose_records(&mut state);
         }
         one.outcome
@@ -346,7 +319,7 @@ impl Data {
     async fn wait_for_queued(&self, files: &mut [Flushed<'_>]) {
         let mut inos = Vec::new();
         for file in files.iter() {
-            if file.inode.lock().batches.queued.is_some() {
+            if file.inode.state().data.deferral.queued().is_some() {
                 inos.push(file.inode.ino);
             }
         }
@@ -355,11 +328,16 @@ impl Data {
         }
         let settled = self.outbox.settled(&inos).await;
         for file in files.iter_mut().filter(|it| inos.contains(&it.inode.ino)) {
-            let mut state = file.inode.lock();
+            let mut state = file.inode.state();
             if settled.is_ok() {
-                state.batches.queued = None;
+                state.data.deferral.take_queued();
             }
-            file.outcome = state.lost().map_or(settled, Err).map_err(Refused::Failed);
+            file.outcome = state
+                .data
+                .health
+                .lost()
+                .map_or(settled, Err)
+                .map_err(Refused::Failed);
         }
     }
 
@@ -393,42 +371,41 @@ impl Data {
             }
             let inode = files[at].inode;
             if let Err(error) = self.storage.sync_removed(inode.ino).await {
-                let mut state = inode.lock();
-                let failure = (!state.pieces.is_empty()).then_some(error);
-                state.set_failure(failure);
+                let mut state = inode.state();
+                if state.data.is_empty() {
+                    state.data.health.recover();
+                } else {
+                    state.data.health.fail(error);
+                }
                 files[at].outcome = Err(Refused::Failed(error));
                 continue;
             }
-            let sealed = {
-                let mut state = inode.lock();
-                state.pieces.begin_commit(files[at].last);
-                state.batches.begin_commit(files[at].last)
-            };
+            let sealed = inode.state().data.begin_commit(files[at].sealed);
             'batches: for (number, upload) in sealed {
                 let placed = match placed(upload).await {
                     Ok(placed) => placed,
                     Err(error) => {
                         // What was uploaded before it is published all the same.
-                        let mut state = inode.lock();
-                        state.take_back(number);
+                        let mut state = inode.state();
+                        state.data.take_back(number);
                         if !self.storage.goes_on_without_the_bucket(&state) {
-                            state.set_failure(Some(error));
+                            state.data.health.fail(error);
                         }
                         files[at].outcome = Err(Refused::Failed(error));
                         break;
                     }
                 };
                 // None if the file lost its last name meanwhile; then nothing ever names its segment.
-                let mut left = inode.lock().batches.pieces(number);
+                let mut left = inode.state().data.batches().pieces(number);
                 while let Some(part) = left.chunks(COMMIT_EXTENTS_MAX).next() {
                     let count = part.len();
                     if group.has_room(inode, count, placed.inline_bytes(part)) {
                         match self.extents_of(&placed, part) {
                             Ok(extents) => group.add(inode, number, &placed, part, extents),
                             Err(error) => {
-                                let mut state = inode.lock();
-                                state.take_back(number);
-                                state.set_failure(Some(error));
+                                let mut state = inode.state();
+                                state.data.take_back(number);
+                                state.data.health.fail(error);
                                 files[at].outcome = Err(Refused::Failed(error));
                                 break 'batches;
                             }
@@ -442,7 +419,7 @@ impl Data {
                         break 'batches;
                     }
                     // That commit may have moved the file's appends.
-                    left = inode.lock().batches.pieces(number);
+                    left = inode.state().data.batches().pieces(number);
                 }
             }
         }
@@ -485,7 +462,7 @@ impl Data {
                     .get(at)
                     .is_none_or(|it| it.error() != FsError::None)
                 {
-                    part.inode.lock().pieces.tail.answered();
+                    part.inode.state().data.not_committed();
                 }
             }
         }
@@ -504,7 +481,7 @@ impl Data {
                 Err(error) => Err(error.clone()),
                 Ok((reply, position)) => match reply.files.get(at) {
                     Some(file) if file.error() == FsError::None => {
-                        inode.lock().quota_room = file.quota_room.unwrap_or(u64::MAX);
+                        inode.state().quota_room = file.quota_room.unwrap_or(u64::MAX);
                         file.attr.map(|attr| (attr, *position)).ok_or_else(|| {
                             ClientError::Invalid(
                                 "the reply to a commit lacks a file's attributes".to_owned(),
@@ -550,37 +527,31 @@ impl Data {
         let leased = self.cx.session().owes_write_lease(Ino(file.inode.ino));
         file.extents.sort_unstable_by_key(|extent| extent.offset);
         let inode = file.inode;
-        let mut state = inode.lock();
-        // The buffer may have been dropped and filled again since these extents were taken from it.
-        if state
-            .pieces
-            .appended_at()
-            .is_some_and(|start| file.extents.first().is_none_or(|it| it.offset != start))
-        {
-            state.pieces.tail.pin();
-        }
+        let mut state = inode.state();
+        let first = file.extents.first().map(|it| it.offset);
+        state.data.pin_unless_at(first);
         if let Some(shift) = file.attempts.begin(&self.cx, inode.ino, &mut state, leased) {
             file.shift(shift);
         }
         let end = file.extents.last().map_or(0, |it| it.offset + it.length);
-        state.pieces.tail.sent(end);
         let at_end = file.attempts.condition();
-        state.pieces.notes.sent = at_end.map(|over| SentAppends {
+        let appends = at_end.map(|over| SentAppends {
             over,
             to: end,
             segment: file.extents.iter().map(|it| it.segment).max().unwrap_or(0),
         });
-        let base = state.condition(leased).filter(|_| at_end.is_none());
+        state.data.sending(end, appends);
+        let base = state.data.condition(leased).filter(|_| at_end.is_none());
         v1::FileCommit {
             ino: file.inode.ino,
             extents: file.extents.clone(),
             size_min: end,
-            mtime: state.mtime_on_wire(),
+            mtime: state.data.mtime_on_wire(),
             // Cleared at once when the write was made.
             kill_suidgid: false,
             base_seq: at_end.or(base.map(|base| base.data_seq)),
             known_seq: base.map(|base| base.known_seq),
-            uid: state.writer,
+            uid: state.data.writer(),
             reservation: self.reservations.reservation_of(&state),
         }
     }
@@ -597,7 +568,7 @@ impl Data {
         if self.inline.has_small_data() {
             self.mover.committed(inode.ino, &part.extents);
         }
-        let mut state = inode.lock();
+        let mut state = inode.state();
         let current = generation == cache.generation();
         let applied = Applied {
             extents: &part.extents,
@@ -615,7 +586,7 @@ impl Data {
     pub(super) fn leave_buffer(
         &self,
         inode: &Inode,
-        state: &mut InodeState,
+        state: &mut FileState,
         applied: Applied<'_>,
     ) -> Option<u64> {
         let Applied {
@@ -630,22 +601,10 @@ impl Data {
                 content.extents.overlay(extent);
             }
         });
-        let has_records = inode.has_records(state);
-        for (batch, pieces) in batches {
-            if state.pieces.commit_over(*batch, pieces, has_records) && has_records {
-                state.committed_beside = true;
-            }
-            state.batches.committed(*batch, pieces);
-        }
-        state.pieces.tail.answered();
-        state.pieces.tail.end = End::of(attr);
-        if state.pieces.is_empty() {
-            state.mtime = None;
-            state.dirty_since = None;
-            state.retry = None;
-        } else {
-            state.pieces.notes.stamp = self.cx.stamp();
-        }
+        let (end, has_records) = (End::of(attr), inode.has_records(&state.data));
+        state
+            .data
+            .committed(batches, end, self.cx.stamp(), has_records);
         self.storage.remove_loose_records(state);
         before
     }
@@ -657,17 +616,17 @@ impl Data {
         first: Option<u64>,
         error: &ClientError,
     ) -> Refused {
-        let mut state = inode.lock();
+        let mut state = inode.state();
         match error {
             ClientError::Verdict(FsError::SegmentFenced) => {
                 if let Some(first) = first {
-                    state.take_back(first);
+                    state.data.take_back(first);
                 }
                 Refused::Fenced
             }
             // There is too much inline data, so the next attempt uploads the data.
             ClientError::Verdict(FsError::NotSupported) if let Some(first) = first => {
-                state.take_back(first);
+                state.data.take_back(first);
                 self.mover.rejected(inode.ino);
                 Refused::Again
             }
@@ -699,7 +658,7 @@ impl Data {
                 if matches!(error, ClientError::Verdict(_))
                     || !self.storage.goes_on_without_the_bucket(&state)
                 {
-                    state.set_failure(Some(errno));
+                    state.data.health.fail(errno);
                 }
                 Refused::Failed(errno)
             }
@@ -709,9 +668,9 @@ impl Data {
     /// What the volume has no room for is kept until it has; unless nobody can ever read it, or it is more than memory takes.
     async fn forget_refused(&self, inode: &Inode) {
         let (errno, is_open) = {
-            let state = inode.lock();
-            match state.failure() {
-                Some(errno) if state.is_refused() => (errno, state.handles > 0),
+            let state = inode.state();
+            match state.data.health.failure() {
+                Some(errno) if state.data.health.is_refused() => (errno, state.handles > 0),
                 _ => return,
             }
         };
@@ -723,7 +682,7 @@ impl Data {
             }
         }
         // A write that waits for its commit takes its data back itself.
-        if inode.lock().pieces.promise.is_writing_through {
+        if inode.state().is_writing_through {
             return;
         }
         let budget = &self.cx.coherence.budget;
@@ -733,11 +692,11 @@ impl Data {
         // What is staged takes no memory, and a sync may have confirmed it: such files go last, and their records are put aside.
         inode.release_staged();
         let is_too_much = {
-            let state = inode.lock();
+            let state = inode.state();
             // What a close has acknowledged is never dropped for others' excess. The backlog bounds it.
-            !state.is_held_back()
-                && state.pieces.memory() > 0
-                && (state.records.is_empty() || budget.keeps_too_much(2))
+            !state.data.deferral.is_held_back()
+                && state.data.pieces().memory() > 0
+                && (!state.data.staged.has_records() || budget.keeps_too_much(2))
         };
         if is_too_much {
             self.give_over(inode, Overtaken::Refused(errno));
@@ -749,12 +708,10 @@ impl Data {
     pub(crate) fn settle(&self, inode: &Inode) {
         {
             let mut dirty = self.dirty.lock();
-            let mut state = inode.lock();
-            if !state.pieces.is_empty() {
+            let mut state = inode.state();
+            if !state.data.settle() {
                 return;
             }
-            state.set_failure(None);
-            state.dirty_since = None;
             if dirty.get(&inode.ino).is_some_and(|known| inode.is(known)) {
                 dirty.remove(inode.ino);
             }

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use super::stage::Stage;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 
 /// How often it looks for old data, while there are dirty files.
 const TICK: Duration = Duration::from_millis(250);
@@ -36,13 +36,6 @@ pub(crate) const RECALL_WAIT: Duration = Duration::from_secs(10);
 /// First and longest pause between two attempts to store a file's data.
 pub(crate) const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-
-impl InodeState {
-    /// Whether the file is too large to lie in the metadata: storing it takes a bucket that answers.
-    pub(crate) fn needs_the_bucket(&self, inline_bytes_max: u64) -> bool {
-        self.size() > inline_bytes_max
-    }
-}
 
 /// The age at which closed files are flushed, given that of the `oldest` dirty file.
 ///
@@ -139,17 +132,17 @@ impl Flusher {
         let stages = self.data.storage.stages();
         let mut waiting: Vec<(Reverse<Duration>, u64, Arc<Inode>)> = Vec::new();
         for inode in self.data.dirty.lock().values() {
-            let state = inode.lock();
+            let state = inode.state();
             if state.flushing {
                 continue;
             }
-            let age = state.dirty_since.map_or(flush_age, |since| now - since);
+            let age = state.data.since().map_or(flush_age, |since| now - since);
             // What the bucket doesn't take now, or is to take later, can be staged meanwhile.
             let stage = stages && age >= flush_age && self.is_to_be_staged(&state, now);
-            let retry = state.retry.is_none_or(|(at, _)| now >= at);
+            let retry = state.data.health.is_due(now);
             let upload = retry && self.is_to_be_uploaded(inode, &state, age);
             if stage || upload {
-                waiting.push((Reverse(age), state.pieces.memory(), inode.clone()));
+                waiting.push((Reverse(age), state.data.pieces().memory(), inode.clone()));
             }
         }
         waiting.sort_by_key(|(age, _, inode)| (*age, inode.ino));
@@ -168,25 +161,30 @@ impl Flusher {
                 too_many = too_many.saturating_sub(1);
                 pressed
                     || *age >= flush_age
-                    || *age >= closed_age && inode.lock().pieces.promise.is_closed
+                    || *age >= closed_age && inode.state().data.deferral.is_closed()
             })
             .map(|(_, bytes, inode)| (inode, bytes))
             .collect()
     }
 
     /// Whether something would not survive a crash, and it is time to stage it.
-    fn is_to_be_staged(&self, state: &InodeState, now: Instant) -> bool {
+    fn is_to_be_staged(&self, state: &FileState, now: Instant) -> bool {
         let flush_age = self.data.cx.options.flush_age;
-        state.staged_at.is_none_or(|at| now - at >= flush_age) && state.is_unsafe()
+        state
+            .data
+            .staged
+            .at()
+            .is_none_or(|at| now - at >= flush_age)
+            && state.data.is_unsafe()
     }
 
     /// Whether data of this age is to be stored, whatever its file's flush age says: staged data may wait longer.
-    fn is_to_be_uploaded(&self, inode: &Inode, state: &InodeState, age: Duration) -> bool {
+    fn is_to_be_uploaded(&self, inode: &Inode, state: &FileState, age: Duration) -> bool {
         let Some(staging) = self.data.storage.staging.as_ref() else {
             return true;
         };
         age >= staging.upload_delay()
-            || state.is_unsafe() && !self.data.storage.stages()
+            || state.data.is_unsafe() && !self.data.storage.stages()
             // Nobody would ask here before he looks at the file.
             || !self.data.cx.holds_write_lease(inode.ino)
     }
@@ -202,22 +200,22 @@ impl Flusher {
             }
             let now = Instant::now();
             inodes.retain(|inode| {
-                let state = inode.lock();
-                let age = state.dirty_since.map_or(Duration::MAX, |since| now - since);
-                state.retry.is_none_or(|(at, _)| now >= at)
-                    && (self.is_to_be_uploaded(inode, &state, age) || state.is_unsafe())
+                let state = inode.state();
+                let age = state
+                    .data
+                    .since()
+                    .map_or(Duration::MAX, |since| now - since);
+                state.data.health.is_due(now)
+                    && (self.is_to_be_uploaded(inode, &state, age) || state.data.is_unsafe())
             });
         }
         // What somebody is at is left to the next look: others would wait for it.
         inodes.retain(|inode| inode.changing.try_lock().is_ok());
         let flushed = self.data.flush_many(&inodes).await;
         for (inode, flushed) in inodes.iter().zip(flushed) {
-            let mut state = inode.lock();
             let Err(error) = flushed else { continue };
-            let pause = state.retry.map_or(RETRY_MIN, |(_, pause)| {
-                (pause * 2).clamp(RETRY_MIN, RETRY_MAX)
-            });
-            state.retry = Some((Instant::now() + pause, pause));
+            let health = &mut inode.state().data.health;
+            let pause = health.back_off(Instant::now(), RETRY_MIN, RETRY_MAX);
             self.data.cx.log_of(inode.ino, move |path| {
                 tracing::warn!(path, %error, ?pause, "cannot flush a file; retrying after a pause");
             });
@@ -227,7 +225,7 @@ impl Flusher {
     /// Memory runs short: stages the oldest data and leaves it to the disk.
     async fn relieve(self: &Arc<Self>) {
         let mut dirty = self.data.all_dirty();
-        dirty.sort_by_cached_key(|inode| inode.lock().dirty_since);
+        dirty.sort_by_cached_key(|inode| inode.state().data.since());
         futures::stream::iter(dirty)
             .for_each_concurrent(RELIEVED, |inode| async move {
                 let is_pressed = self.data.cx.coherence.budget.is_pressed();
@@ -253,7 +251,10 @@ impl Data {
 
     pub(crate) fn show_unsaved(&self) {
         let dirty = self.dirty.lock();
-        let oldest = dirty.values().filter_map(|it| it.lock().dirty_since).min();
+        let oldest = dirty
+            .values()
+            .filter_map(|it| it.state().data.since())
+            .min();
         drop(dirty);
         let age = oldest.map_or(0, |since| since.elapsed().as_secs());
         self.cx.metrics.unsaved_oldest_seconds.set(age as i64);
@@ -268,7 +269,7 @@ impl Data {
             let inode = self.dirty.lock().get(&ino).cloned();
             if let Some(inode) = &inode
                 && (self.stager.stage(inode, Stage::All).await == Ok(true)
-                    || !inode.lock().is_unsafe())
+                    || !inode.state().data.is_unsafe())
             {
                 staged += 1;
             } else {
@@ -296,7 +297,7 @@ impl Data {
         let mut failed = self.flush_files(self.all_dirty()).await;
         // Their programs have been told, and nothing but free space would end a wait for them.
         let dirty = self.dirty.lock();
-        failed.retain(|ino| !dirty.get(ino).is_some_and(|it| it.lock().is_abandoned()));
+        failed.retain(|ino| !dirty.get(ino).is_some_and(|it| it.state().is_abandoned()));
         failed
     }
 
@@ -312,8 +313,8 @@ impl Data {
         self.lock_ends();
         let mut closed = self.all_dirty();
         closed.retain(|inode| {
-            let state = inode.lock();
-            state.is_held_back() && state.is_unsafe()
+            let state = inode.state();
+            state.data.deferral.is_held_back() && state.data.is_unsafe()
         });
         // With --writeback the local disk will do, as for fsync. What is lost is so for the flush, too.
         let unstaged = futures::stream::iter(closed).map(|inode| async move {
@@ -342,7 +343,7 @@ impl Data {
     /// Returns the inodes whose data is not stored.
     async fn flush_files(self: &Arc<Self>, files: Vec<Arc<Inode>>) -> Vec<u64> {
         let sized = files.into_iter().map(|inode| {
-            let bytes = inode.lock().pieces.bytes();
+            let bytes = inode.state().data.pieces().bytes();
             (inode, bytes)
         });
         let mut sized: Vec<_> = sized.collect();
@@ -365,7 +366,7 @@ struct Flushing(Vec<Arc<Inode>>);
 impl Flushing {
     fn new(inodes: Vec<Arc<Inode>>) -> Self {
         for inode in &inodes {
-            inode.lock().flushing = true;
+            inode.state().flushing = true;
         }
         Self(inodes)
     }
@@ -374,7 +375,7 @@ impl Flushing {
 impl Drop for Flushing {
     fn drop(&mut self) {
         for inode in &self.0 {
-            inode.lock().flushing = false;
+            inode.state().flushing = false;
         }
     }
 }
@@ -387,7 +388,7 @@ fn groups(
     inline_bytes_max: u64,
 ) -> Vec<Vec<Arc<Inode>>> {
     let is_small =
-        |(inode, _): &(Arc<Inode>, u64)| !inode.lock().needs_the_bucket(inline_bytes_max);
+        |(inode, _): &(Arc<Inode>, u64)| !inode.state().needs_the_bucket(inline_bytes_max);
     let (small, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_small);
     let mut groups: Vec<Vec<Arc<Inode>>> = Vec::new();
     for files in [small, others] {
@@ -416,7 +417,7 @@ mod tests {
         let budget = Arc::new(Budget::new(1 << 20));
         let file = |ino, bytes: u64| {
             let inode = Arc::new(Inode::new(ino, budget.clone()));
-            inode.lock().size_hint = bytes;
+            inode.state().size_hint = bytes;
             (inode, bytes)
         };
         let files = vec![file(1, 8), file(2, 100), file(3, 100_000), file(4, 5_000)];
@@ -445,11 +446,11 @@ mod tests {
     fn a_flush_that_panics_leaves_its_files_to_the_next() {
         let inode = Arc::new(Inode::new(7, Arc::new(Budget::new(1))));
         let group = Flushing::new(vec![inode.clone()]);
-        assert!(inode.lock().flushing);
+        assert!(inode.state().flushing);
         let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(move || {
             assert!(group.0.is_empty(), "the panic of this test");
         }));
         assert!(panicked.is_err());
-        assert!(!inode.lock().flushing);
+        assert!(!inode.state().flushing);
     }
 }

@@ -15,43 +15,26 @@ use meta_client::{ClientError, Session};
 
 use super::resume::{Recovery, Reopened, reopen};
 use crate::base::Base;
-use crate::buffer::fence::{Fence, Progress};
+use crate::buffer::fence::Fence;
 use crate::buffer::pieces::{Pieces, Seen};
+use crate::buffer::shared::SharedBuffer;
 use crate::buffer::shared::facts::{Facts, SentAppends};
-use crate::buffer::shared::{BufferFiles, Inherited, SharedBuffer};
 use crate::buffer::tail::End;
 use crate::cause::Overtaken;
 use crate::coherence::Coherence;
 use crate::data::Data;
 use crate::inode::Inode;
 use crate::ledger::{Flag, Loss};
+use crate::unflushed::Reopening;
 
 /// Free pages stay in memory for this long, which spans several rounds of the flusher.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
 impl Coherence {
-    /// Puts the write buffer into shared memory, after [`Self::keep_journal`] and before the file
-    /// system starts. Returns the files that have it. `previous` are those of a crashed worker,
-    /// whose data [`crate::Fs::resume`] takes over.
-    ///
-    /// Errors: no memory or file descriptor is left.
-    #[doc(hidden)]
-    pub fn share_write_buffer(&self, previous: Option<BufferFiles>) -> io::Result<BufferFiles> {
-        let (buffer, files) =
-            SharedBuffer::start(self.budget.bytes_max(), previous, &self.journal())?;
-        self.inodes.shared.get_or_init(|| Arc::new(buffer));
-        Ok(files)
-    }
-
     /// The files whose data is yet to be taken over.
     pub(crate) fn inherited_files(&self) -> Vec<u64> {
         let buffer = self.inodes.shared.get();
         buffer.map_or_else(Vec::new, |it| it.inherited.lock().keys().copied().collect())
-    }
-
-    /// Whether the crashed worker has left everything that was written.
-    pub(crate) fn has_recovered_buffer(&self) -> bool {
-        self.inodes.shared.get().is_some_and(|it| it.is_recovered)
     }
 
     /// The crashed worker's `session` goes on, so it has followed any promotion with its data.
@@ -60,12 +43,9 @@ impl Coherence {
             return;
         };
         let (id, epoch) = (session.welcome().session, session.seen().epoch.0.into());
-        for Inherited { pieces, .. } in buffer.inherited.lock().values_mut() {
-            if pieces
-                .facts()
-                .is_some_and(|it| it.notes.stamp.session == id)
-            {
-                pieces.amend(|notes| notes.stamp.epoch = epoch);
+        for pieces in buffer.inherited.lock().values_mut() {
+            if pieces.facts().is_some_and(|it| it.stamp.session == id) {
+                pieces.amend(|facts| facts.stamp.epoch = epoch);
             }
         }
     }
@@ -75,10 +55,10 @@ impl Coherence {
         let Some(buffer) = self.inodes.shared.get() else {
             return;
         };
-        for (&ino, Inherited { pieces, .. }) in buffer.inherited.lock().iter_mut() {
+        for (&ino, pieces) in buffer.inherited.lock().iter_mut() {
             let is_stopped = |facts: Facts| fence.check(ino, facts.progress()).is_err();
             if pieces.facts().is_some_and(is_stopped) {
-                pieces.amend(|notes| notes.is_fenced = true);
+                pieces.amend(|facts| facts.is_fenced = true);
             }
         }
     }
@@ -101,9 +81,9 @@ impl Data {
     /// conflict with what other clients have done to the file since.
     pub(super) fn inherited_commit_applied(&self, ino: u64) {
         if let Some(buffer) = self.cx.coherence.inodes.shared.get()
-            && let Some(Inherited { pieces, .. }) = buffer.inherited.lock().get_mut(&ino)
+            && let Some(pieces) = buffer.inherited.lock().get_mut(&ino)
         {
-            pieces.amend(|notes| notes.is_committed |= notes.is_queued);
+            pieces.amend(|facts| facts.is_committed |= facts.is_queued);
         }
     }
 }
@@ -115,7 +95,7 @@ impl Recovery {
 
     /// What the crashed worker knew of a file that is not taken over yet.
     pub(super) fn inherited_facts(&self, ino: u64) -> Option<Facts> {
-        self.buffer()?.inherited.lock().get(&ino)?.pieces.facts()
+        self.buffer()?.inherited.lock().get(&ino)?.facts()
     }
 
     /// Takes over the inherited files that have no staged records.
@@ -145,7 +125,7 @@ impl Recovery {
             }
             found => found?,
         };
-        let sent = self.inherited_facts(ino).and_then(|facts| facts.notes.sent);
+        let sent = self.inherited_facts(ino).and_then(|facts| facts.sent);
         let has_appended = match sent.zip(found.as_ref()) {
             Some((sent, (opened, _))) => self.has_appended(ino, sent, opened).await?,
             None => false,
@@ -171,7 +151,7 @@ impl Recovery {
         }
         let mut runs = Vec::new();
         if let Some(buffer) = self.buffer()
-            && let Some(Inherited { pieces, .. }) = buffer.inherited.lock().get(&ino)
+            && let Some(pieces) = buffer.inherited.lock().get(&ino)
         {
             pieces.visit(0..sent.to, |offset, seen| match seen {
                 Seen::Bytes(bytes) if sent.segment == 0 => runs.push((offset, bytes.to_vec())),
@@ -211,37 +191,36 @@ impl Recovery {
         let inherited = self
             .buffer()
             .and_then(|it| it.inherited.lock().remove(&ino));
-        let Some((facts, inherited)) = inherited.and_then(|it| Some((it.pieces.facts()?, it)))
-        else {
+        let Some((facts, inherited)) = inherited.and_then(|it| Some((it.facts()?, it))) else {
             return;
         };
         let ledger = &data.cx.coherence.ledger;
         let is_rejected = ledger.has(ino, Flag::Uncreated);
-        if facts.notes.is_committed {
+        if facts.is_committed {
             return;
         }
-        if found.is_none() && !is_rejected && facts.notes.stamp == data.cx.stamp() {
+        if found.is_none() && !is_rejected && facts.stamp == data.cx.stamp() {
             // Nobody has seen it without this data, so nothing is lost unless its creation was.
             if ledger.get(ino).is_some() {
                 data.cx.coherence.inodes.lose(ino, Loss::of_crashed_data());
             }
             return;
         }
-        if !self.put_inherited(inode, (facts, inherited.pieces), found, has_appended) {
+        if !self.put_inherited(inode, (facts, inherited), found, has_appended) {
             data.settle(inode);
             return;
         }
-        let is_lost = inode.lock().lost().is_some();
+        let is_lost = inode.lost().is_some();
         let taken = if is_rejected {
             Err(Overtaken::NotCreated)
         } else if is_lost {
             Err(Overtaken::Changed)
-        } else if facts.notes.is_fenced && found.is_some() {
+        } else if facts.is_fenced && found.is_some() {
             Err(Overtaken::Unlocked)
         } else if found.is_some() && !self.is_conditional(facts) {
             Ok(())
         } else {
-            data.take_up_written(inode, facts.notes.stamp.epoch, found)
+            data.take_up_written(inode, facts.stamp.epoch, found)
         };
         if let Err(why) = taken {
             if why == Overtaken::ChangedBeforeSync {
@@ -251,7 +230,7 @@ impl Recovery {
             data.settle(inode);
             return;
         }
-        inode.lock().pieces.notes.stamp = data.cx.stamp();
+        inode.state().data.adopt(data.cx.stamp());
         data.dirty.insert(inode.clone());
         self.protect(inode, found).await;
     }
@@ -259,7 +238,7 @@ impl Recovery {
     /// Whether the data may commit only to a file that no other client has changed. Otherwise the
     /// crashed worker would have written it beside them, and its locks are still in force.
     fn is_conditional(&self, facts: Facts) -> bool {
-        let (then, now) = (facts.notes.stamp, self.data.cx.stamp());
+        let (then, now) = (facts.stamp, self.data.cx.stamp());
         let may_be_delegated = self.data.cx.options.defer_close && !facts.is_shared;
         facts.is_late
             || facts.is_held_back
@@ -279,42 +258,24 @@ impl Recovery {
         let now = found
             .as_ref()
             .and_then(|(opened, at)| Some((opened.attr?, *at)));
-        let mut state = inode.lock();
-        state
-            .pieces
-            .mark_unsynced(&self.data.cx.coherence.journal(), inode.ino);
-        state.pieces.cover_with(pieces);
-        state.committed_beside |= state.pieces.hides_staged();
-        if let Some(sent) = facts.notes.sent.filter(|_| has_appended) {
-            state.pieces.drop_committed(0..sent.to);
-        }
-        // The call has failed, so it may or may not have taken effect, but not by half.
-        if let Some((attr, _)) =
-            now.filter(|(attr, _)| facts.notes.truncating_to == Some(attr.size))
-        {
-            state.pieces.cut(attr.size..u64::MAX);
-        }
-        state.base = match now {
-            Some((attr, at)) if !self.is_conditional(facts) => Base::of(&attr, at),
-            _ => base_of(facts, found),
+        let reopening = Reopening {
+            end: now.map(|(attr, _)| End::of(&attr)),
+            base: match now {
+                Some((attr, at)) if !self.is_conditional(facts) => Base::of(&attr, at),
+                _ => base_of(facts, found),
+            },
+            has_appended,
         };
-        state.pieces.tail.end = now.map_or_else(End::default, |(attr, _)| End::of(&attr));
-        state.size_hint = state.pieces.tail.end.size;
-        state.mtime = Some(facts.mtime).filter(|mtime| *mtime != 0 && !state.pieces.is_empty());
-        state.writer = facts.writer;
-        state.is_late = facts.is_late;
-        state.dirty_since = Some(Instant::now());
-        state.early_closes += u64::from(facts.is_held_back);
-        let promise = &mut state.pieces.promise;
-        promise.is_closed = facts.is_held_back && facts.notes.has_seen_close;
-        promise.is_unacknowledged = !facts.is_held_back && facts.progress() != Progress::Staged;
-        !state.pieces.is_empty()
+        let mut state = inode.state();
+        state.size_hint = reopening.end.map_or(0, |end| end.size);
+        state.data.inherit(pieces, &reopening, Instant::now());
+        !state.data.is_empty()
     }
 
     /// Gets the reservation on which the writes relied, and the delegation of a deferred close.
     async fn protect(&self, inode: &Inode, found: &Reopened) {
         let (data, ino) = (&self.data, inode.ino);
-        let condition = inode.lock().condition(false);
+        let condition = inode.state().data.condition(false);
         // An open brings no delegation while another host waits for the file.
         if let Some(base) = condition.filter(|_| data.cx.options.defer_close)
             && !data.cx.holds_write_lease(ino)
@@ -328,7 +289,7 @@ impl Recovery {
         }
         if let Some((opened, _)) = found {
             data.cx.space.saw(ino, opened.scope);
-            inode.lock().quota_room = opened.quota_room.unwrap_or(u64::MAX);
+            inode.state().quota_room = opened.quota_room.unwrap_or(u64::MAX);
         }
         if !data.reservations.reserve(inode).await {
             // If its commit is rejected, the data stays buffered until there is free space.
@@ -342,13 +303,13 @@ fn base_of(facts: Facts, found: &Reopened) -> Base {
     match found {
         // Below feature version 11, a deferred create does not record which mount has made it.
         Some((opened, at))
-            if facts.base.data_seq == 0
+            if facts.data_seq == 0
                 && opened.version.is_none_or(|it| it.mount == 0)
                 && let Some(attr) = opened.attr.filter(|attr| attr.size == 0) =>
         {
             Base::of(&attr, *at)
         }
-        _ => facts.base,
+        _ => facts.base(),
     }
 }
 

@@ -10,16 +10,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
 use heliofs_proto::limits::{
-    COMMIT_EXTENTS_MAX, CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SMALL_DATA,
-    INLINE_BYTES_MAX,
+    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SMALL_DATA, INLINE_BYTES_MAX,
 };
 
-use crate::buffer::batches::Upload;
-use crate::buffer::pieces::SentPiece;
 use crate::context::Context;
 use crate::data::Data;
 use crate::errno::FsResult;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 
 /// See the module.
 pub(crate) struct InlinePolicy {
@@ -91,24 +88,26 @@ impl InlinePolicy {
 
 impl Data {
     /// The allowance that a file's flush needs to do without the bucket, or `None` if it cannot.
-    fn allowance_needed(&self, ino: u64, state: &InodeState) -> Option<u64> {
-        if !state.batches.are_inline() {
+    fn allowance_needed(&self, ino: u64, state: &FileState) -> Option<u64> {
+        if !state.data.batches().are_inline() {
             return None;
         }
-        if !state.pieces.has_unsent() || !state.needs_the_bucket(self.inline.inline_bytes_max()) {
+        if !state.data.pieces().has_unsent()
+            || !state.needs_the_bucket(self.inline.inline_bytes_max())
+        {
             return Some(0);
         }
         // After a failed upload, the flush must find out whether the bucket works again.
-        let is_healthy = state.trouble.is_none() && !self.mover.is_full(ino);
+        let is_healthy = state.data.health.trouble().is_none() && !self.mover.is_full(ino);
         // Staged bytes may have left the memory.
-        (is_healthy && state.records.is_empty()).then(|| state.pieces.bytes())
+        (is_healthy && !state.data.staged.has_records()).then(|| state.data.pieces().bytes())
     }
 
     /// Somebody waits for this file's flush: seals its data inline if the policy admits that.
-    pub(super) fn seal_awaited(&self, ino: u64, state: &mut InodeState) {
+    pub(super) fn seal_awaited(&self, ino: u64, state: &mut FileState) {
         let needed = self.allowance_needed(ino, state);
         if needed.is_some_and(|bytes| bytes > 0 && self.inline.admits(bytes)) {
-            state.seal_inline();
+            state.data.seal_inline();
         }
     }
 
@@ -117,7 +116,7 @@ impl Data {
     pub(crate) fn seal_all_awaited(&self, inodes: &[Arc<Inode>]) {
         let needs = inodes
             .iter()
-            .map(|inode| self.allowance_needed(inode.ino, &inode.lock()));
+            .map(|inode| self.allowance_needed(inode.ino, &inode.state()));
         let Some(needs) = needs.collect::<Option<Vec<u64>>>() else {
             return;
         };
@@ -126,50 +125,11 @@ impl Data {
             return;
         }
         for (inode, bytes) in inodes.iter().zip(needs) {
-            let mut state = inode.lock();
+            let mut state = inode.state();
             // A file that has grown meanwhile is uploaded.
             if bytes > 0 && self.allowance_needed(inode.ino, &state) == Some(bytes) {
-                state.seal_inline();
+                state.data.seal_inline();
             }
         }
-    }
-}
-
-impl InodeState {
-    /// Seals the unsent data in batches that each fit into an inline extent. The buffer is cut at
-    /// the same places, so a commit that has only some of the extents leaves the others buffered.
-    fn seal_inline(&mut self) {
-        let (bytes_max, pieces) = (INLINE_BYTES_MAX as u64, &mut self.pieces);
-        let next_batch = || self.batches.next_number();
-        for (number, frames) in pieces.freeze(bytes_max, COMMIT_EXTENTS_MAX, false, next_batch) {
-            let extents = SentPiece::of_frames(number, &frames);
-            let upload = Upload::Inline(Arc::new(frames));
-            self.batches.seal(number, extents, upload);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bytes_stay_buffered_until_their_own_extent_is_committed() {
-        let mut state = InodeState::default();
-        for scattered in 0..95 {
-            state.pieces.write(2 * scattered, b"x", 1 << 20);
-        }
-        state.pieces.write(10_000, &[7; 8192], 1 << 20);
-        state.seal_inline();
-        let mut left = 95 + 8192;
-        for (number, _) in state.batches.begin_commit(u64::MAX) {
-            for extent in state.batches.pieces(number) {
-                assert!(extent.length <= INLINE_BYTES_MAX as u64);
-                state.pieces.commit(number, &[extent]);
-                left -= extent.length;
-                assert_eq!(state.pieces.bytes(), left);
-            }
-        }
-        assert_eq!(left, 0);
     }
 }

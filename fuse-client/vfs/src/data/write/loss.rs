@@ -16,7 +16,7 @@ use crate::cause::Cause;
 use crate::context::{Context, paths};
 use crate::data::storage::Storage;
 use crate::errno::Errno;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 use crate::ledger::{self, Flag};
 use crate::options::StagingOptions;
 use crate::staging::record::{Header, Remains};
@@ -57,18 +57,24 @@ impl LossLog {
     }
 
     /// Reports the loss of what `state` holds. Call it before that data is dropped.
-    pub(crate) fn report_loss(self: &Arc<Self>, inode: &Inode, state: &InodeState, cause: Cause) {
+    pub(crate) fn report_loss(self: &Arc<Self>, inode: &Inode, state: &FileState, cause: Cause) {
         let mut parts = Vec::new();
-        let is_in_memory_only = state.pieces.has_unsafe() || state.records.is_empty();
+        let is_in_memory_only =
+            state.data.pieces().has_unsafe() || !state.data.staged.has_records();
         // Its writer gets ENOSPC or EDQUOT, and a copy of each attempt would let it fill this disk
         // instead. Mapped pages have no writer who could be told.
-        let is_reported = state.is_rejected() && state.writer.is_some() && state.records.is_empty();
+        let is_reported = state.data.is_rejected()
+            && state.data.writer().is_some()
+            && !state.data.staged.has_records();
         if is_in_memory_only && !is_reported && self.cx.options.staging.is_some() {
-            state.pieces.visit(0..state.pieces.end(), |offset, seen| {
-                if let Seen::Bytes(bytes) = seen {
-                    parts.push((offset, Bytes::copy_from_slice(bytes)));
-                }
-            });
+            state
+                .data
+                .pieces()
+                .visit(0..state.data.pieces().end(), |offset, seen| {
+                    if let Seen::Bytes(bytes) = seen {
+                        parts.push((offset, Bytes::copy_from_slice(bytes)));
+                    }
+                });
         }
         self.queue_loss(Loss {
             cause,
@@ -77,13 +83,13 @@ impl LossLog {
                 epoch: self.cx.epoch(),
                 ino: inode.ino,
                 number: 0,
-                base_seq: state.base.data_seq,
-                known_seq: state.base.known_seq,
-                mtime: state.mtime_on_wire(),
+                base_seq: state.data.base().data_seq,
+                known_seq: state.data.base().known_seq,
+                mtime: state.data.mtime_on_wire(),
                 ranges: Vec::new(),
             },
-            bytes: state.pieces.bytes(),
-            staged: state.records.len(),
+            bytes: state.data.pieces().bytes(),
+            staged: state.data.staged.records().len(),
             parts,
             name: inode.created_as.lock().clone(),
         });
@@ -146,8 +152,8 @@ impl LossLog {
     pub(crate) async fn report_last_losses(self: &Arc<Self>, unflushed: &[u64]) {
         let inodes = &self.cx.coherence.inodes;
         for inode in unflushed.iter().filter_map(|ino| inodes.get(*ino)) {
-            let state = inode.lock();
-            if state.pieces.has_unsafe() {
+            let state = inode.state();
+            if state.data.pieces().has_unsafe() {
                 self.report_loss(&inode, &state, Cause::ForcedUnmount);
             }
         }

@@ -139,7 +139,7 @@ impl Mover {
         for ino in round.inos() {
             // The cached extents contain every byte that was committed inline since the open.
             if let Some(inode) = inodes.get(ino)
-                && let Some(content) = &mut inode.lock().content
+                && let Some(content) = &mut inode.state().content
             {
                 content.extents.clear();
             }

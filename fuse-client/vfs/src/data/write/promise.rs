@@ -17,25 +17,23 @@ impl Data {
         if !self.cx.session.load().may_defer() {
             return false;
         }
-        let mut state = inode.lock();
+        let mut state = inode.state();
         // The file may have been flushed and written again since.
-        if state.pieces.is_empty() || self.reservations.reservation_of(&state).is_none() {
+        if state.data.is_empty() || self.reservations.reservation_of(&state).is_none() {
             return false;
         }
         // These appends have no certain offset before their commit.
-        if state.pieces.tail.is_floating() {
+        if state.data.pieces().tail.is_floating() {
             return false;
         }
-        state.early_closes += 1;
-        let promise = &mut state.pieces.promise;
-        (promise.is_closed, promise.is_unacknowledged) = (true, false);
+        state.data.deferral.acknowledge_close();
         true
     }
 
     /// Whether the file may stay dirty after a close: other mounts must ask this one before they
     /// look at it, and its last flush has not failed.
     pub(crate) fn may_defer(&self, inode: &Inode) -> bool {
-        let has_failed = inode.lock().trouble.is_some();
+        let has_failed = inode.state().data.health.trouble().is_some();
         !has_failed && self.cx.options.defer_close && self.cx.holds_write_lease(inode.ino)
     }
 }

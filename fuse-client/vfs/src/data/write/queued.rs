@@ -12,23 +12,10 @@ use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, CORE_LEVEL_SMALL_DATA};
 use heliofs_proto::v1;
 
 use super::flush::{Applied, Placed};
-use crate::buffer::batches::{QueuedCommit, Upload};
+use crate::buffer::batches::Upload;
 use crate::data::Data;
 use crate::errno::FsResult;
-use crate::inode::{Inode, InodeState};
-
-impl InodeState {
-    /// Whether the buffer has data that was written under the delegation and never proposed or staged.
-    pub(super) fn may_queue(&self) -> bool {
-        let is_untried = self.retry.is_none() && !self.pieces.tail.is_unanswered();
-        let is_protected = !self.is_late && !self.pieces.tail.is_shared;
-        !self.pieces.is_empty() && is_untried && is_protected && self.records.is_empty()
-    }
-
-    pub(super) fn is_sealed_inline(&self) -> bool {
-        !self.pieces.has_unsent() && self.batches.are_inline()
-    }
-}
+use crate::inode::Inode;
 
 impl Data {
     /// Starts to store the data of a file that has deferred operations. The caller then flushes it.
@@ -40,8 +27,8 @@ impl Data {
         if queued_bytes < COMMAND_BYTES_MAX {
             self.queue_commit(inode).await?;
         } else if let Ok(_changing) = inode.changing.try_lock() {
-            let mut state = inode.lock();
-            if state.may_queue() && state.batches.queued.is_none() {
+            let mut state = inode.state();
+            if state.data.may_queue() && state.data.deferral.queued().is_none() {
                 self.seal(inode, &mut state, false);
                 drop(state);
                 self.uploader.pack();
@@ -62,9 +49,11 @@ impl Data {
             return Ok(false);
         };
         if ahead.lock().queue.has_commit(ino) {
-            let state = inode.lock();
-            let queued = state.batches.queued.map(|it| it.last);
-            return Ok(queued == Some(state.batches.last()) && !state.pieces.has_unsent());
+            let state = inode.state();
+            let queued = state.data.deferral.queued().map(|it| it.last);
+            return Ok(
+                queued == Some(state.data.batches().last()) && !state.data.pieces().has_unsent()
+            );
         }
         let is_accepted = ahead.lock().accepts_commit(ino);
         if !is_accepted || !self.seal_for_queue(inode) {
@@ -85,8 +74,8 @@ impl Data {
 
     /// Returns whether all dirty data is sealed inline.
     pub(super) fn seal_for_queue(self: &Arc<Self>, inode: &Arc<Inode>) -> bool {
-        let mut state = inode.lock();
-        if !state.may_queue() {
+        let mut state = inode.state();
+        if !state.data.may_queue() {
             return false;
         }
         if state.needs_the_bucket(self.inline.inline_bytes_max()) {
@@ -94,41 +83,43 @@ impl Data {
         } else {
             self.seal(inode, &mut state, false);
         }
-        state.is_sealed_inline()
+        state.data.is_sealed_inline()
     }
 
     /// Returns `None` if the file was written since its promise, or its data exceeds one batch.
     fn begin_queued_commit(&self, inode: &Inode) -> FsResult<Option<v1::FileCommit>> {
-        let mut state = inode.lock();
-        if !state.may_queue() || !state.is_sealed_inline() || !state.pieces.promise.is_closed {
+        let mut state = inode.state();
+        if !state.data.may_queue()
+            || !state.data.is_sealed_inline()
+            || !state.data.deferral.is_closed()
+        {
             return Ok(None);
         }
-        let last = state.batches.last();
+        let sealed = state.data.sealed();
         let mut extents = Vec::new();
-        for (number, upload) in state.batches.begin_commit(last) {
+        for (number, upload) in state.data.begin_commit(sealed) {
             let Upload::Inline(frames) = upload else {
                 return Ok(None);
             };
-            let pieces = state.batches.pieces(number);
+            let pieces = state.data.batches().pieces(number);
             extents.extend(self.extents_of(&Placed::Inline(frames), &pieces)?);
         }
-        if extents.len() > COMMIT_EXTENTS_MAX || state.pieces.bytes() > COMMAND_BYTES_MAX as u64 {
+        if extents.len() > COMMIT_EXTENTS_MAX
+            || state.data.pieces().bytes() > COMMAND_BYTES_MAX as u64
+        {
             return Ok(None);
         }
         extents.sort_unstable_by_key(|extent| extent.offset);
-        state.pieces.tail.pin();
-        let closes = state.early_closes;
-        state.batches.queued = Some(QueuedCommit { last, closes });
-        state.pieces.notes.is_queued = true;
+        state.data.queue();
         Ok(Some(v1::FileCommit {
             ino: inode.ino,
             extents,
-            size_min: state.pieces.end(),
-            mtime: state.mtime_on_wire(),
+            size_min: state.data.pieces().end(),
+            mtime: state.data.mtime_on_wire(),
             kill_suidgid: false,
-            base_seq: Some(state.base.data_seq),
-            known_seq: Some(state.base.known_seq),
-            uid: state.writer,
+            base_seq: Some(state.data.base().data_seq),
+            known_seq: Some(state.data.base().known_seq),
+            uid: state.data.writer(),
             reservation: self.reservations.reservation_of(&state),
         }))
     }
@@ -143,15 +134,15 @@ impl Data {
         let Some(inode) = self.cx.coherence.inodes.get(commit.ino) else {
             return;
         };
-        let mut state = inode.lock();
-        let Some(queued) = state.batches.queued.take() else {
+        let mut state = inode.state();
+        let Some(queued) = state.data.deferral.take_queued() else {
             // A crashed worker has queued it, or the buffer was dropped.
             state.invalidate_content(at);
             return;
         };
-        let sealed = state.batches.begin_commit(queued.last).into_iter();
+        let sealed = state.data.begin_commit(queued).into_iter();
         let batches: Vec<_> = sealed
-            .map(|(number, _)| (number, state.batches.pieces(number)))
+            .map(|(number, _)| (number, state.data.batches().pieces(number)))
             .collect();
         let attr = v1::Attr {
             size: commit.size_min,
@@ -166,8 +157,7 @@ impl Data {
             current: false,
         };
         self.leave_buffer(&inode, &mut state, applied);
-        state.pieces.passed(queued.last);
-        state.stored_closes = state.stored_closes.max(queued.closes);
+        state.data.stored(queued);
         drop(state);
         self.settle(&inode);
     }

@@ -4,20 +4,7 @@
 
 use crate::cause::Overtaken;
 use crate::data::Data;
-use crate::inode::{Inode, InodeState};
-
-impl InodeState {
-    /// Whether the cluster has no space for the dirty data, none of which was acknowledged by a
-    /// `close` or an `fsync`.
-    pub(crate) fn is_rejected(&self) -> bool {
-        self.is_refused() && self.pieces.promise.is_unacknowledged
-    }
-
-    /// Whether the data is rejected and no program has the file open to try again.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.handles == 0 && self.is_rejected()
-    }
-}
+use crate::inode::Inode;
 
 impl Data {
     /// Drops the rejected data of a file that has moved to the trash, where it would take the
@@ -27,12 +14,11 @@ impl Data {
         let Some(inode) = self.cx.coherence.inodes.get(ino) else {
             return;
         };
-        let mut state = inode.lock();
+        let mut state = inode.state();
         if !state.is_abandoned() {
             return;
         }
-        state.pieces.clear();
-        state.batches.clear();
+        state.data.discard();
         drop(state);
         self.cx.coherence.tell_pages(ino);
         self.settle(&inode);
@@ -40,13 +26,11 @@ impl Data {
 
     /// Drops the buffer if it has only a write that timed out. Returns whether it has.
     pub(super) fn drop_failed_write(&self, inode: &Inode) -> bool {
-        let mut state = inode.lock();
-        if !state.pieces.notes.is_tentative {
+        let mut state = inode.state();
+        if !state.data.is_tentative() {
             return false;
         }
-        state.pieces.clear();
-        state.batches.clear();
-        state.mtime = None;
+        state.data.discard();
         drop(state);
         self.cx.coherence.tell_pages(inode.ino);
         true
@@ -55,8 +39,8 @@ impl Data {
     /// Gives up abandoned data because the mount ends. Each file is logged.
     pub(crate) fn discard_abandoned(&self) {
         for inode in self.all_dirty() {
-            let state = inode.lock();
-            if let Some(errno) = state.failure().filter(|_| state.is_abandoned()) {
+            let state = inode.state();
+            if let Some(errno) = state.data.health.failure().filter(|_| state.is_abandoned()) {
                 drop(state);
                 self.give_over(&inode, Overtaken::Refused(errno));
                 self.settle(&inode);

@@ -17,7 +17,7 @@ use super::backlog::Backlog;
 use super::inline::InlinePolicy;
 use crate::context::Context;
 use crate::errno::FsResult;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 use crate::outbox::Outbox;
 
 /// Requested beyond the need, to serve the following files. The cluster grants less near a limit.
@@ -66,8 +66,8 @@ impl Reservations {
     }
 
     /// The value of `FileCommit.reservation`.
-    pub(crate) fn reservation_of(&self, state: &InodeState) -> Option<u64> {
-        let (session, scope) = state.pieces.promise.reservation?;
+    pub(crate) fn reservation_of(&self, state: &FileState) -> Option<u64> {
+        let (session, scope) = state.reservation?;
         (session == self.cx.session.load().id()).then_some(scope)
     }
 
@@ -76,36 +76,30 @@ impl Reservations {
     pub(crate) fn admit_write(
         &self,
         ino: u64,
-        state: &mut InodeState,
+        state: &mut FileState,
         bytes: u64,
         must_fit: bool,
     ) -> bool {
         let session = self.cx.session.load().id();
-        if state.pieces.is_empty() {
+        if state.data.is_empty() {
             let scope = self.cx.space.of(session).scope(ino);
             let scope = scope.filter(|it| must_fit && !self.misses_limit(*it, state));
-            state.pieces.promise.reservation = scope.map(|scope| (session, scope));
-            state.pieces.promise.is_unacknowledged = true;
+            state.reservation = scope.map(|scope| (session, scope));
             self.cx.space.activity.notify_one();
         }
-        state.pieces.promise.is_closed = false;
         // Spare space that was reserved before a limit was lowered is not for new writes.
-        if must_fit && state.pieces.bytes() + bytes > state.quota_room {
+        if must_fit && state.data.pieces().bytes() + bytes > state.quota_room {
             return false;
         }
-        state
-            .pieces
-            .promise
-            .reservation
-            .map_or(!must_fit, |(of, scope)| {
-                let mut ledger = self.cx.space.of(session);
-                of == session && ledger.scope(ino) == Some(scope) && ledger.take(scope, bytes)
-            })
+        state.reservation.map_or(!must_fit, |(of, scope)| {
+            let mut ledger = self.cx.space.of(session);
+            of == session && ledger.scope(ino) == Some(scope) && ledger.take(scope, bytes)
+        })
     }
 
     /// Whether the file has a limit that the ledger does not know: a new one, one of an older
     /// cluster, or a full metadata disk.
-    fn misses_limit(&self, scope: u64, state: &InodeState) -> bool {
+    fn misses_limit(&self, scope: u64, state: &FileState) -> bool {
         scope == SCOPE_UNLIMITED
             && (state.quota_room != u64::MAX || self.cx.coherence.budget.refused() > 0)
     }
@@ -113,7 +107,7 @@ impl Reservations {
     /// Whether a write of `bytes` is sure to fit, together with the file's dirty data. The request
     /// grows with that data, so that small writes near a limit do not cost a commit each.
     pub(crate) async fn reserve_write(&self, inode: &Inode, bytes: u64) -> bool {
-        let mut wanted = inode.lock().pieces.bytes().min(ADVANCE_BYTES_MAX);
+        let mut wanted = inode.state().data.pieces().bytes().min(ADVANCE_BYTES_MAX);
         while self.try_reserve(inode, wanted.max(bytes)).await != Outcome::Reserved {
             if wanted <= bytes {
                 return false;
@@ -206,21 +200,19 @@ impl Reservations {
     /// Does what [`Self::try_reserve`] can do without the cluster. The error is the number of
     /// bytes to ask for.
     fn cover(&self, session: &Session, inode: &Inode, more: u64) -> Result<Outcome, u64> {
-        let (session, mut state) = (session.id(), inode.lock());
-        let is_clean = state.pieces.is_empty();
+        let (session, mut state) = (session.id(), inode.state());
+        let is_clean = state.data.is_empty();
         if is_clean && more == 0 {
             return Ok(Outcome::Reserved);
         }
         let current = state
-            .pieces
-            .promise
             .reservation
             .filter(|(of, _)| *of == session && !is_clean);
         if current.is_some() && more == 0 {
             return Ok(Outcome::Reserved);
         }
         let mut ledger = self.cx.space.of(session);
-        let (dirty, scope) = (state.pieces.bytes(), ledger.scope(inode.ino));
+        let (dirty, scope) = (state.data.pieces().bytes(), ledger.scope(inode.ino));
         if ledger.limits == Some(SpaceLimits::Unspecified)
             || scope.is_some_and(|it| self.misses_limit(it, &state))
             || dirty + more > state.quota_room
@@ -232,7 +224,7 @@ impl Reservations {
         let uncovered = if current.is_some() { 0 } else { dirty };
         match scope {
             Some(scope) if ledger.has(scope, uncovered + more) && ledger.take(scope, uncovered) => {
-                state.pieces.promise.reservation = Some((session, scope));
+                state.reservation = Some((session, scope));
                 Ok(Outcome::Reserved)
             }
             _ => Err(uncovered + more),
@@ -245,13 +237,13 @@ impl Reservations {
         // Spare bytes come first: what a file takes meanwhile is counted twice rather than never.
         let mut in_use = self.cx.space.of(session).unexpired();
         for inode in self.cx.coherence.inodes.all() {
-            let state = inode.lock();
-            if let Some((of, scope)) = state.pieces.promise.reservation
+            let state = inode.state();
+            if let Some((of, scope)) = state.reservation
                 && of == session
                 && scope != SCOPE_UNLIMITED
-                && !state.pieces.is_empty()
+                && !state.data.is_empty()
             {
-                *in_use.entry(scope).or_default() += state.pieces.bytes();
+                *in_use.entry(scope).or_default() += state.data.pieces().bytes();
             }
         }
         in_use

@@ -13,7 +13,6 @@ use meta_client::{ClientError, Session};
 
 use crate::base::Base;
 use crate::buffer::fence::Progress;
-use crate::buffer::pieces::StagedAt;
 use crate::cause::Cause;
 use crate::cause::Overtaken;
 use crate::data::Data;
@@ -92,10 +91,7 @@ impl Recovery {
         files.sort_by_key(|(_, records)| records[0].0.number);
         let count = files.len();
         for (ino, records) in files {
-            if self
-                .inherited_facts(ino)
-                .is_some_and(|it| it.notes.is_committed)
-            {
+            if self.inherited_facts(ino).is_some_and(|it| it.is_committed) {
                 staging.remove(&Vec::from_iter(
                     records.into_iter().map(|(_, record)| record),
                 ));
@@ -136,7 +132,7 @@ impl Recovery {
         if is_empty
             && self
                 .inherited_facts(ino)
-                .is_some_and(|it| it.notes.truncating_to == Some(0))
+                .is_some_and(|it| it.truncating_to == Some(0))
         {
             // The crashed worker was about to remove them.
             put_staged(&inode, &[]);
@@ -162,7 +158,7 @@ impl Recovery {
         put_staged(&inode, &records);
         let header = &records[0].0;
         let taken = base_of(header, noted, &found).and_then(|base| {
-            inode.lock().base = base;
+            inode.state().data.rebase(base);
             self.data
                 .take_up(&inode, header.epoch, &found)
                 .map(|()| base)
@@ -186,16 +182,18 @@ impl Recovery {
 
     /// Leaves records that were taken up to the flusher.
     fn keep_staged(&self, inode: &Arc<Inode>, base: Base, found: &Reopened) {
-        let mut state = inode.lock();
+        let mut state = inode.state();
         // A time that was set after the write stays. That makes a version, which chmod does not.
         if let Some((opened, _)) = found
             && opened.version.is_none_or(|it| it.seq > base.known_seq)
             && let Some(attr) = opened.attr
-            && state.mtime.is_some_and(|written| attr.ctime > written)
+            && state
+                .data
+                .mtime()
+                .is_some_and(|written| attr.ctime > written)
         {
-            state.mtime = Some(attr.mtime);
+            state.data.set_mtime(attr.mtime);
         }
-        state.dirty_since = Some(Instant::now());
         self.data.storage.remove_loose_records(&mut state);
         drop(state);
         self.data.dirty.insert(inode.clone());
@@ -261,22 +259,17 @@ impl Data {
         epoch: u64,
         found: &Reopened,
     ) -> Result<(), Overtaken> {
-        let mut state = inode.lock();
+        let mut state = inode.state();
         if found.is_none() && state.unlinked {
             return Err(Overtaken::Gone);
         }
-        let (attr, at) = self.judge(state.base, epoch, found)?;
-        let bytes = state.pieces.bytes();
+        let (attr, at) = self.judge(state.data.base(), epoch, found)?;
+        let bytes = state.data.pieces().bytes();
         self.cx.log_of(inode.ino, move |path| {
             tracing::info!(path, bytes, "uploading a file's unflushed data again");
         });
-        state.batches.clear();
-        state.pieces.unsend_all();
-        state.retry = None;
-        state.set_failure(None);
         state.size_hint = attr.size;
-        state.base = Base::of(&attr, at);
-        state.is_late = true;
+        state.data.take_up(Base::of(&attr, at));
         Ok(())
     }
 
@@ -289,8 +282,8 @@ impl Data {
         found: &Reopened,
     ) -> Result<(), Overtaken> {
         let is_acknowledged = {
-            let state = inode.lock();
-            state.progress() == Progress::Staged || state.is_held_back()
+            let state = inode.state();
+            state.data.progress() == Progress::Staged || state.data.deferral.is_held_back()
         };
         match self.take_up(inode, epoch, found) {
             Err(Overtaken::Changed) if !is_acknowledged => Err(Overtaken::ChangedBeforeSync),
@@ -332,19 +325,5 @@ fn base_of(header: &Header, noted: Base, found: &Reopened) -> Result<Base, Overt
 
 /// These records are all that is uncommitted of a file.
 fn put_staged(inode: &Inode, records: &[(Header, Arc<StagedRecord>)]) {
-    let mut state = inode.lock();
-    state.pieces.clear();
-    state.records = records.iter().map(|(_, record)| record.clone()).collect();
-    for (header, record) in records {
-        let mut offset = 0;
-        for &(place, length) in &header.ranges {
-            let (record, pieces) = (record.clone(), &mut state.pieces);
-            pieces.put_staged(place, StagedAt { record, offset }, length);
-            offset += length;
-        }
-    }
-    let mut times = records.iter().map(|(header, _)| header.mtime);
-    state.mtime = times.rfind(|mtime| *mtime != 0);
-    // What lies over earlier records is in later ones.
-    state.pieces.take_hidden();
+    inode.state().data.resume_staged(records, Instant::now());
 }

@@ -8,17 +8,14 @@ use heliofs_proto::ids::SegmentId;
 
 use super::inline::InlinePolicy;
 use crate::base::Base;
-use crate::buffer::pieces::Pieces;
 use crate::context::Context;
 use crate::data::read::gather::Reader;
 use crate::data::storage::Storage;
 use crate::errno::FsResult;
-use crate::inode::{Inode, InodeState};
+use crate::inode::Inode;
 use crate::staging::record::Header;
 use crate::staging::{FRAME_BYTES, RECORD_BYTES_MAX, StagedRecord, Staging};
-
-/// Attempts to stage a file while it is written to.
-const PASSES_MAX: usize = 4;
+use crate::unflushed::{Pass, Step};
 
 /// Attempts to learn what identifies a file's content while others change it.
 const BASES_MAX: usize = 4;
@@ -42,39 +39,8 @@ enum Next {
     Refused,
     /// What identifies the file's content must be asked for.
     Learn,
-    /// Something was overwritten before it was staged: from the beginning.
-    Again,
     /// This record is to be written.
     Write(Arc<StagedRecord>, Header, Vec<(u64, Bytes)>),
-}
-
-/// Staging of one file, from the first record to the last.
-#[derive(Default)]
-struct Pass {
-    begun: bool,
-    /// Everything has its place in a record.
-    assigned: bool,
-    /// Passes before this one.
-    before: usize,
-    /// Records that those of this pass replace.
-    hidden: Vec<Arc<StagedRecord>>,
-    overwrites: u64,
-}
-
-impl Pass {
-    /// Gives the hidden records back; a next pass, if any, begins with what was written until then.
-    fn end(&mut self, pieces: &mut Pieces) {
-        pieces.hide(std::mem::take(&mut self.hidden));
-        self.begun = false;
-        self.before += 1;
-    }
-}
-
-impl InodeState {
-    /// Whether the next mount would miss something that was written, or store an older record over it.
-    pub(super) fn is_unsafe(&self) -> bool {
-        self.pieces.has_unsafe() || self.committed_beside && !self.records.is_empty()
-    }
 }
 
 /// Writes buffered data to records in the staging directory.
@@ -130,11 +96,10 @@ impl Stager {
                     }
                     Next::Refused => return Ok(false),
                     Next::Learn => break,
-                    Next::Again => {}
                     Next::Write(record, header, parts) => {
                         let base_seq = header.base_seq;
                         let written = self.write_record(staging, &record, header, parts).await;
-                        let mut state = inode.lock();
+                        let mut state = inode.state();
                         if let Err(why) = written {
                             self.cx.log_of(inode.ino, move |path| {
                                 tracing::warn!(
@@ -143,26 +108,22 @@ impl Stager {
                                     "a file is not staged and must be uploaded to the bucket instead"
                                 );
                             });
-                            state.pieces.unassign(&record);
-                            state.pieces.hide(pass.hidden);
+                            pass.withdraw(&mut state.data, &record);
                             return Ok(false);
                         }
                         let content = state.content.as_ref();
                         let moved = content.is_none_or(|now| now.data_seq != base_seq);
                         if moved && whose == Stage::Private {
                             // Something was committed meanwhile: after a crash the record might come to lie over that.
-                            state.pieces.unassign(&record);
+                            pass.withdraw(&mut state.data, &record);
                             staging.remove(&[record]);
                             rewritten += 1;
-                            // What was to be in it may be overwritten by what is in no record.
-                            pass.end(&mut state.pieces);
                             if rewritten < BASES_MAX {
                                 continue;
                             }
                             return Ok(false);
                         }
-
-                        state.records.push_back(record);
+                        pass.written(&mut state.data, record);
                     }
                 }
             }
@@ -173,7 +134,7 @@ impl Stager {
                 break;
             }
         }
-        inode.lock().pieces.hide(pass.hidden);
+        pass.interrupt(&mut inode.state().data);
         Ok(false)
     }
 
@@ -185,75 +146,54 @@ impl Stager {
         whose: Stage,
         pass: &mut Pass,
     ) -> FsResult<Next> {
-        let mut state = inode.lock();
-        if let Some(lost) = state.lost() {
+        let mut state = inode.state();
+        if let Some(lost) = state.data.health.lost() {
             return Err(lost);
         }
-        if state.pieces.is_empty() {
-            pass.hidden.clear();
+        if state.data.is_empty() {
+            *pass = Pass::default();
             self.storage.remove_loose_records(&mut state);
             return Ok(Next::Stored);
         }
-        if state.records.is_empty() {
-            state.committed_beside = false;
-            state.pieces.staged_are_gone();
-        }
-        let private = !state.committed_beside
-            && state.failure().is_none()
+        let may_stage = state.data.prepare_to_stage();
+        let private = may_stage
+            && state.data.health.failure().is_none()
             && state.needs_the_bucket(self.inline.inline_bytes_max())
             && self.cx.holds_write_lease(inode.ino);
         let base = match (whose, &state.content) {
             // Perhaps nobody can be asked. The next mount finds out whether it is still for what the file is then.
-            (Stage::All, _) if !state.committed_beside => state.base,
+            (Stage::All, _) if may_stage => state.data.base(),
             (Stage::Private, None) if private => return Ok(Next::Learn),
-            (Stage::Private, Some(now)) if private && now.data_seq <= state.base.known_seq => {
+            (Stage::Private, Some(now))
+                if private && now.data_seq <= state.data.base().known_seq =>
+            {
                 Base {
                     data_seq: now.data_seq,
-                    ..state.base
+                    ..state.data.base()
                 }
             }
             // Something was committed beside records, the file is not private, or others may have changed it since this was written:
             // the commit finds out whose data stays.
             _ => {
-                pass.end(&mut state.pieces);
+                pass.interrupt(&mut state.data);
                 return Ok(Next::Refused);
             }
         };
-        if !pass.begun {
-            // What is written from here on is not waited for.
-            state.pieces.freeze_open();
-            *pass = Pass {
-                begun: true,
-                hidden: state.pieces.take_hidden(),
-                overwrites: state.pieces.overwrites(),
-                assigned: false,
-                before: pass.before,
-            };
-        }
-        if !pass.assigned && pass.overwrites != state.pieces.overwrites() {
-            // Perhaps before its turn came, and by what is in no record.
-            pass.end(&mut state.pieces);
-            return Ok(match pass.before < PASSES_MAX {
-                true => Next::Again,
-                false => Next::Refused,
-            });
-        }
-        let record = staging.begin(inode.ino);
-        let parts = state.pieces.assign(&record, RECORD_BYTES_MAX);
-        if parts.is_empty() {
-            // All of it is in records; also what was written over earlier ones, unless that was overwritten in its turn.
-            let hidden = std::mem::take(&mut pass.hidden);
-            if pass.overwrites != state.pieces.overwrites() {
-                state.pieces.hide(hidden);
+        let new_record = || staging.begin(inode.ino);
+        let step = pass.next(
+            &mut state.data,
+            new_record,
+            RECORD_BYTES_MAX,
+            Instant::now(),
+        );
+        let (record, parts) = match step {
+            Step::Write(record, parts) => (record, parts),
+            Step::Refused => return Ok(Next::Refused),
+            Step::Done => {
+                self.storage.remove_loose_records(&mut state);
+                return Ok(Next::Done);
             }
-            self.storage.remove_loose_records(&mut state);
-            state.staged_at = Some(Instant::now());
-            if !state.is_unsafe() {
-                state.pieces.mark_staged();
-            }
-            return Ok(Next::Done);
-        }
-        pass.assigned = !state.pieces.has_unassigned();
+        };
         let ranges = parts.iter().map(|(at, bytes)| (*at, bytes.len() as u64));
         let header = Header {
             volume: self.cx.volume.0,
@@ -262,7 +202,7 @@ impl Stager {
             number: record.number(),
             base_seq: base.data_seq,
             known_seq: base.known_seq,
-            mtime: state.mtime_on_wire(),
+            mtime: state.data.mtime_on_wire(),
             ranges: ranges.collect(),
         };
         Ok(Next::Write(record, header, parts))

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use blockstore::Kind;
 use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
-use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use heliofs_proto::task::SpawnBoxed;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Semaphore, watch};
@@ -14,14 +13,14 @@ use super::backlog::Backlog;
 use super::pack::Packer;
 use super::segment_ids::SegmentIds;
 use crate::buffer::batches::{Awaited, Upload};
-use crate::buffer::pieces::{FILE_PAGE_BYTES, Frame, Held, SentPiece};
+use crate::buffer::pieces::{FILE_PAGE_BYTES, Frame, Held};
 use crate::buffer::stored::Stored;
 use crate::buffer::stored::Uploaded;
 use crate::context::Context;
 use crate::data::Data;
 use crate::data::storage::Storage;
 use crate::errno::Errno;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{FileState, Inode};
 
 /// Uploaded batches that wait for a commit before one is made without anybody asking: their bytes stay in memory until then.
 const COMMIT_BATCHES: usize = 8;
@@ -38,13 +37,6 @@ pub(super) async fn uploaded(mut upload: Awaited) -> Uploaded {
     let done = upload.wait_for(Option::is_some).await;
     let done = done.ok().and_then(|done| done.as_deref().cloned());
     done.unwrap_or(Err(Errno::IO))
-}
-
-impl InodeState {
-    /// Batches from this one on are to be uploaded anew.
-    pub(super) fn take_back(&mut self, batch: u64) {
-        self.batches.take_back(batch, &mut self.pieces);
-    }
 }
 
 /// Builds segments and puts them into the bucket.
@@ -143,10 +135,10 @@ impl Data {
     pub(crate) fn seal(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
-        state: &mut InodeState,
+        state: &mut FileState,
         full_only: bool,
     ) {
-        if !state.pieces.has_unsent() {
+        if !state.data.pieces().has_unsent() {
             return;
         }
         // What is staged comes from there: first the flusher stages it, and memory is free again.
@@ -154,11 +146,8 @@ impl Data {
             return;
         }
         let inline = !full_only && !state.needs_the_bucket(self.inline.inline_bytes_max());
-        let (segment_bytes, pieces) = (self.cx.options.segment_bytes, &mut state.pieces);
-        let next_batch = || state.batches.next_number();
-        let frozen = pieces.freeze(segment_bytes, COMMIT_EXTENTS_MAX, full_only, next_batch);
-        for (number, mut frames) in frozen {
-            let brings = SentPiece::of_frames(number, &frames);
+        let segment_bytes = self.cx.options.segment_bytes;
+        state.data.seal(segment_bytes, full_only, |mut frames| {
             let bytes: u64 = frames.iter().map(|frame| frame.length).sum();
             let inline = inline && frames.iter().all(Frame::is_in_memory);
             if bytes >= segment_bytes {
@@ -167,7 +156,7 @@ impl Data {
                 pieces.for_each(Held::release);
             }
             let memory: u64 = frames.iter().map(Frame::memory).sum();
-            let upload = if inline {
+            if inline {
                 Upload::Inline(Arc::new(frames))
             } else if bytes < segment_bytes {
                 let memory = self.cx.coherence.budget.upload(memory);
@@ -192,19 +181,18 @@ impl Data {
                     }
                 });
                 Upload::Segment(receiver)
-            };
-            state.batches.seal(number, brings, upload);
-        }
+            }
+        });
     }
 
     /// Commits uploaded batches in the background once enough of them wait.
     async fn commit_when_many(self: &Arc<Self>, inode: &Arc<Inode>) {
         let last = {
-            let mut state = inode.lock();
+            let mut state = inode.state();
             if state.commit_scheduled {
                 return;
             }
-            let uploaded = state.batches.uploaded();
+            let uploaded = state.data.batches().uploaded();
             let Some((last, _)) = uploaded.filter(|(_, count)| *count >= COMMIT_BATCHES) else {
                 return;
             };
@@ -212,7 +200,7 @@ impl Data {
             last
         };
         let changing = inode.changing.lock().await;
-        inode.lock().commit_scheduled = false;
+        inode.state().commit_scheduled = false;
         if let Err(refused) = self.commit_up_to(inode, last).await {
             // Why is in the log already, for the programs' sake.
             tracing::debug!(ino = inode.ino, ?refused, "commit failed");

@@ -1,5 +1,6 @@
 //! What the next worker finds after a crash, and what it sends.
 
+use std::fs::File;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::v1::change::Op;
@@ -8,17 +9,22 @@ use super::*;
 use crate::deferred::queue::Queue;
 use crate::deferred::rejection::{Rejected, reject};
 use crate::errno::Errno;
+use crate::handoff::Replay;
 use crate::ledger::Ledger;
 
 fn logged(mut queue: Queue) -> (Queue, File) {
-    let (log, file) = Log::create(MountId(5)).unwrap();
-    queue.keep_log(log);
+    let (log, file) = Log::create().unwrap();
+    queue.keep_log(QueueLog::new(&log, MountId(5)));
     (queue, file)
+}
+
+fn backlog(file: &File) -> Backlog {
+    Replay::of(crate::log::read(file).unwrap()).backlog
 }
 
 fn successor(file: &File) -> (Queue, File) {
     let mut queue = Queue::default();
-    queue.inherit(Backlog::read(file).unwrap(), Instant::now());
+    queue.inherit(backlog(file), Instant::now());
     logged(queue)
 }
 
@@ -54,7 +60,7 @@ fn send(queue: &mut Queue, fresh_id: u64) -> (u64, usize) {
 
 /// The inodes of the recorded operations, and the id of the batch in flight.
 fn found(file: &File) -> (Vec<u64>, Option<u64>) {
-    let backlog = Backlog::read(file).unwrap();
+    let backlog = backlog(file);
     assert_eq!(backlog.mount, 5);
     let inos = backlog.operations.iter().map(|it| it.inos[0]);
     (inos.collect(), backlog.batch.map(|it| it.id))
@@ -66,7 +72,8 @@ fn the_batch_in_flight_keeps_its_id_and_its_size_through_two_crashes() {
     create(&mut queue, 100..102);
     assert_eq!(send(&mut queue, 7), (7, 2));
     create(&mut queue, 102..103);
-    let (mut queue, file) = successor(&successor(&file).1);
+    let (_second, file) = successor(&file);
+    let (mut queue, file) = successor(&file);
     assert_eq!(queue.due(1, Duration::ZERO), None);
     queue.unpause();
     assert_eq!(send(&mut queue, 8), (7, 2));
@@ -107,16 +114,4 @@ fn a_rejection_after_a_crash_cancels_removals_and_renames_of_directories() {
     let rejected = (Rejected::One(1), Errno::EXIST);
     reject(&mut queue, &ledger, rejected, |_| None);
     assert_eq!(found(&file), (vec![22], None));
-}
-
-#[test]
-fn records_wrap_around_the_ring_and_an_overflow_is_never_believed() {
-    let (mut queue, file) = logged(Queue::default());
-    (queue.log.start, queue.log.end) = (u32::MAX - 1, u32::MAX - 1);
-    create(&mut queue, 100..102);
-    assert_eq!(found(&file), (vec![100, 101], None));
-    queue.log.end = queue.log.start.wrapping_add(RING_WORDS - 1);
-    create(&mut queue, 102..103);
-    queue.revise(|_| true);
-    assert!(Backlog::read(&file).is_err());
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use clap::Parser;
 use fuse_client::Mounted;
 use fuse_client::mount::channel::{Channel, is_connected};
-use fuse_client::mount::handoff::{BufferFiles, KERNEL_CACHES_FOR, Snapshot};
+use fuse_client::mount::handoff::{Crashed, KERNEL_CACHES_FOR, SharedState, Snapshot};
 use fuse_client::mount::start::{Connected, Inherited};
 use heliofs_sdk::internal::{Attached, Worker};
 use meta_client::Session;
@@ -33,8 +33,8 @@ use crate::service::mount::identity::{
 };
 use crate::service::mount::link::{Descriptors, Link};
 use crate::service::mount::messages::{
-    BUFFER_HEAP, BUFFER_INDEX, DEVICE, JOURNAL, Message, Nothing, OPERATIONS, PROTOCOL_VERSION,
-    READER, REQUESTS, Ready, SESSION, STAGING_LOCK, Start,
+    DEVICE, HEAP, LOG, Message, Nothing, PROTOCOL_VERSION, READER, REQUESTS, Ready, STAGING_LOCK,
+    Start,
 };
 use crate::service::mount::options::check_mount_point;
 use crate::service::mount::upgrade::Upgrader;
@@ -43,25 +43,6 @@ use crate::show::failure::{Failure, Outcome, While};
 
 /// The exit status of a panic, which the keeper treats as a crash.
 const CRASHED: i32 = 101;
-
-/// The shared memory that must exist before the file system starts.
-struct Records {
-    journal: File,
-    buffer: BufferFiles,
-}
-
-impl Records {
-    /// `inherited` is the write buffer of a crashed worker.
-    fn keep(attached: &Attached, inherited: Option<BufferFiles>) -> Outcome<Self> {
-        let journal = attached.coherence.keep_journal();
-        let journal = journal.while_("create the crash journal")?;
-        let buffer = attached.coherence.share_write_buffer(inherited);
-        Ok(Self {
-            journal,
-            buffer: buffer.while_("create the shared memory of the write buffer")?,
-        })
-    }
-}
 
 /// A worker that is starting.
 struct Starting {
@@ -242,7 +223,7 @@ impl Starting {
         let attached = options.serving.attach(regions, &note, worker).await?;
         let session = attached.session.clone();
         let mounted = async {
-            let records = Records::keep(&attached, None)?;
+            let shared = share_state(&attached)?;
             let mut identity = Identity::default();
             identity.version = STATE_VERSION;
             // If the cluster does not say so now, the session learns it with its first response.
@@ -257,7 +238,7 @@ impl Starting {
                 options,
                 (&attached, &mut connected),
                 None,
-                (&note, &records),
+                (&note, &shared),
                 &mut identity,
             )
             .await?;
@@ -301,28 +282,15 @@ impl Starting {
                 "the mount's keeper did not hand the mount over",
             ));
         };
-        if !self.start.is_after_crash || epoch != identity.epoch {
-            // A paused worker has flushed everything, and no operation may be committed across a
-            // forced promotion. The journal reports what that loses.
-            descriptors.remove(OPERATIONS);
-        }
-        let buffer = descriptors
-            .remove(BUFFER_INDEX)
-            .zip(descriptors.remove(BUFFER_HEAP));
-        let buffer = buffer
-            .filter(|_| self.start.is_after_crash)
-            .map(|(index, heap)| BufferFiles {
-                index: index.into(),
-                heap: heap.into(),
-            });
-        let records = Records::keep(&attached, buffer)?;
-        let snapshot;
-        (attached.session, snapshot) = match self.start.is_after_crash {
-            true => {
-                self.recover(&attached, (&identity, epoch), &mut descriptors)
-                    .await?
-            }
-            false => resume(&attached.session, &saved).await?,
+        let (shared, snapshot);
+        (attached.session, snapshot) = if self.start.is_after_crash {
+            let crashed;
+            (crashed, shared) = inherit_state(&attached, &mut descriptors)?;
+            self.recover(&attached.session, crashed, epoch == identity.epoch)
+                .await?
+        } else {
+            shared = share_state(&attached)?;
+            resume(&attached.session, &saved).await?
         };
         let device = descriptors
             .remove(DEVICE)
@@ -349,11 +317,11 @@ impl Starting {
             options,
             (&attached, &mut connected),
             descriptors.remove(REQUESTS).map(File::from),
-            (&note, &records),
+            (&note, &shared),
             &mut identity,
         )
         .await?;
-        // The keeper has this worker's records now. A failure must exit before a drop erases them.
+        // The keeper has this worker's log now. A failure must exit before a drop erases its records.
         let fs = connected.fs.clone();
         // A signal waits for this, so that the unmount flushes what was recovered.
         if let Err(error) = connected.recover().await {
@@ -429,41 +397,20 @@ impl Starting {
     /// Continues the crashed worker's session. If that has ended, it begins one with the open files.
     async fn recover(
         &self,
-        attached: &Attached,
-        (identity, epoch): (&Identity, u32),
-        descriptors: &mut Descriptors,
+        template: &Session,
+        crashed: Crashed,
+        is_same_epoch: bool,
     ) -> Outcome<(Session, Snapshot)> {
-        let journal = descriptors
-            .remove(JOURNAL)
-            .map(File::from)
-            .ok_or_else(|| Failure::new("the mount's keeper has no crash journal"))?;
-        let template = &attached.session;
-        let operations = descriptors.remove(OPERATIONS).map(File::from);
-        let mut snapshot =
-            Snapshot::for_recovery(&journal, operations.as_ref(), &attached.coherence, template)
-                .while_("find out what the crash has lost")?;
         // The leader takes a hello as the client's word that it has nothing cached any more.
         tokio::time::sleep_until(self.began + KERNEL_CACHES_FOR).await;
-        if epoch != identity.epoch {
-            // A forced promotion may have lost commits, and nobody remembers which were whose. The
-            // session's id could be another client's by now.
-            snapshot.break_writers();
-        } else if let Some(records) = descriptors.remove(SESSION).map(File::from) {
-            let continued = snapshot.continue_session(
-                (template, &attached.coherence),
-                records,
-                self.start.generation,
-            );
-            if let Some(session) = continued.await.while_("continue the mount's session")? {
-                return Ok((session, snapshot));
-            }
+        let resumed = crashed.resume(template, is_same_epoch, self.start.generation);
+        let (session, snapshot) = resumed.await.while_("continue the mount's session")?;
+        if let Some(session) = session {
+            return Ok((session, snapshot));
         }
         tracing::error!(
             "the session ended before the mount had recovered; files that its locks may have protected fail until they are closed"
         );
-        snapshot
-            .lose_locks(&journal, &attached.coherence)
-            .while_("find out which locks are lost")?;
         let session = template.renew_with_opens(&snapshot.opens()).await?;
         Ok((session, snapshot))
     }
@@ -474,13 +421,10 @@ impl Starting {
         options: &Options,
         (attached, connected): (&Attached, &mut Connected),
         unanswered: Option<File>,
-        (note, records): (&MountNote, &Records),
+        (note, shared): (&MountNote, &SharedState),
         identity: &mut Identity,
     ) -> Outcome {
-        let session = connected.fs.hand_off().record_session();
-        let session = session.while_("record the session for the next worker")?;
-        let operations = connected.fs.hand_off().record_operations();
-        let operations = operations.while_("record deferred operations for the next worker")?;
+        connected.fs.hand_off().complete_log();
         let requests = connected.record_requests(unanswered.as_ref(), self.start.is_after_crash);
         let requests = requests.while_("record requests for the next worker")?;
         let channel = &connected.channel;
@@ -518,11 +462,8 @@ impl Starting {
             .while_("pass on the staging directory")?;
         let mut named = vec![
             (DEVICE, channel.device.as_fd()),
-            (JOURNAL, records.journal.as_fd()),
-            (BUFFER_INDEX, records.buffer.index.as_fd()),
-            (BUFFER_HEAP, records.buffer.heap.as_fd()),
-            (SESSION, session.as_fd()),
-            (OPERATIONS, operations.as_fd()),
+            (LOG, shared.log.as_fd()),
+            (HEAP, shared.heap.as_fd()),
         ];
         named.extend(requests.as_ref().map(|it| (REQUESTS, it.as_fd())));
         named.extend(channel.reader.as_ref().map(|it| (READER, it.as_fd())));
@@ -549,6 +490,28 @@ impl Starting {
             .await
             .while_("hear from the mount's keeper")
     }
+}
+
+fn share_state(attached: &Attached) -> Outcome<SharedState> {
+    let shared = attached.coherence.share_state();
+    shared.while_("create the shared memory for the next worker")
+}
+
+fn inherit_state(
+    attached: &Attached,
+    descriptors: &mut Descriptors,
+) -> Outcome<(Crashed, SharedState)> {
+    let (Some(log), Some(heap)) = (descriptors.remove(LOG), descriptors.remove(HEAP)) else {
+        return Err(Failure::new(
+            "the mount's keeper has no log of the crashed worker",
+        ));
+    };
+    let previous = SharedState {
+        log: log.into(),
+        heap: heap.into(),
+    };
+    let inherited = attached.coherence.inherit_state(previous);
+    inherited.while_("find out what the crashed worker has left")
 }
 
 /// Resumes the session of the paused worker.

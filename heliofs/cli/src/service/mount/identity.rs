@@ -11,7 +11,7 @@ use prost::Message;
 use crate::locate::connect::Target;
 use crate::show::failure::{Failure, Outcome, While};
 
-/// The version of [`Identity`], [`Saved`] and the crash journal. A release that an earlier one must
+/// The version of [`Identity`], [`Saved`] and the worker's log. A release that an earlier one must
 /// not take over from raises it, and keeps reading the lower versions.
 pub(crate) const STATE_VERSION: u32 = 3;
 

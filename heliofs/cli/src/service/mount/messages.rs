@@ -11,12 +11,9 @@ pub(crate) const PROTOCOL_VERSION: u32 = 1;
 /// The names of descriptors. The keeper holds those of other names, too.
 pub(crate) const DEVICE: &str = "device";
 pub(crate) const READER: &str = "reader";
-pub(crate) const JOURNAL: &str = "journal";
-pub(crate) const SESSION: &str = "session";
-pub(crate) const OPERATIONS: &str = "operations";
+pub(crate) const LOG: &str = "log";
 /// Keepers of earlier releases take this name to mean that a worker leaves something to flush.
-pub(crate) const BUFFER_INDEX: &str = "closed-data";
-pub(crate) const BUFFER_HEAP: &str = "write-buffer";
+pub(crate) const HEAP: &str = "closed-data";
 pub(crate) const REQUESTS: &str = "requests";
 pub(crate) const STAGING_LOCK: &str = "staging-lock";
 

@@ -16,15 +16,13 @@ use crate::meta_cache::position_of;
 /// The commit of `parts` has timed out.
 pub(super) fn remember(parts: &[FilePart<'_>], reply: &OverdueReply) {
     for (index, part) in parts.iter().enumerate() {
-        let mut state = part.inode.lock();
-        let is_buffered = !state.pieces.is_empty() && state.pieces.tail.is_unanswered();
-        if is_buffered && part.attempts.condition().is_some() {
-            state.batches.overdue = Some(Box::new(OverdueCommit {
+        if part.attempts.condition().is_some() {
+            part.inode.state().data.timed_out(OverdueCommit {
                 reply: reply.clone(),
                 index,
                 extents: part.extents.clone(),
                 pieces: part.pieces.clone(),
-            }));
+            });
         }
     }
 }
@@ -34,8 +32,8 @@ impl Data {
     pub(super) async fn wait_for_overdue(&self, files: &mut [Flushed<'_>]) {
         let (mut places, mut replies) = (Vec::new(), Vec::new());
         for (place, file) in files.iter().enumerate() {
-            let state = file.inode.lock();
-            if let Some(commit) = &state.batches.overdue {
+            let state = file.inode.state();
+            if let Some(commit) = &state.data.batches().overdue {
                 places.push(place);
                 replies.push(commit.reply.clone().wait());
             }
@@ -57,7 +55,7 @@ impl Data {
         if let Err(error @ ClientError::Unknown { .. }) = &reply {
             return Err(error.clone());
         }
-        let Some(commit) = inode.lock().batches.overdue.take() else {
+        let Some(commit) = inode.state().data.take_overdue() else {
             // The buffer was dropped meanwhile.
             return Ok(());
         };
@@ -65,7 +63,7 @@ impl Data {
         let reply = reply?.unwrap_or_default();
         let file = reply.files.get(commit.index);
         let Some(file) = file.filter(|it| it.error() == FsError::None) else {
-            inode.lock().pieces.tail.answered();
+            inode.state().data.not_committed();
             return Ok(());
         };
         let attr = file.attr.ok_or_else(|| {
@@ -85,7 +83,7 @@ impl Data {
             at,
             current: false,
         };
-        let mut state = inode.lock();
+        let mut state = inode.state();
         state.forget();
         self.leave_buffer(inode, &mut state, applied);
         Ok(())

@@ -2,7 +2,7 @@
 //! directories. Nothing is deferred: the caller waits for one round of the cluster instead of two.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
@@ -18,13 +18,12 @@ use crate::context::Changed;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
+use crate::unflushed::Sealed;
 
 /// All of a file's dirty data, in one inline commit.
-struct Sealed<'a> {
+struct Whole<'a> {
     part: FilePart<'a>,
-    last_batch: u64,
-    /// [`crate::inode::InodeState::early_closes`] when it was sealed.
-    closes: u64,
+    sealed: Sealed,
 }
 
 impl Data {
@@ -44,53 +43,51 @@ impl Data {
         };
         self.storage.sync_removed(inode.ino).await?;
         cancel::check()?;
-        let Some(sealed) = self.seal_whole(inode)? else {
+        let Some(whole) = self.seal_whole(inode)? else {
             return Ok(None);
         };
-        let renamed = self.propose_with(sealed, rename).await;
+        let renamed = self.propose_with(whole, rename).await;
         drop(changing);
         self.settle(inode);
         renamed
     }
 
-    fn seal_whole<'a>(self: &Arc<Self>, inode: &'a Arc<Inode>) -> FsResult<Option<Sealed<'a>>> {
+    fn seal_whole<'a>(self: &Arc<Self>, inode: &'a Arc<Inode>) -> FsResult<Option<Whole<'a>>> {
         if !self.seal_for_queue(inode) {
             return Ok(None);
         }
-        let mut state = inode.lock();
-        if !state.may_queue() || !state.is_sealed_inline() || state.batches.queued.is_some() {
+        let mut state = inode.state();
+        if !state.data.may_queue()
+            || !state.data.is_sealed_inline()
+            || state.data.deferral.queued().is_some()
+        {
             return Ok(None);
         }
-        let (last_batch, closes) = (state.batches.last(), state.early_closes);
-        state.pieces.begin_commit(last_batch);
+        let sealed = state.data.sealed();
         let mut group = Group::default();
-        for (number, upload) in state.batches.begin_commit(last_batch) {
+        for (number, upload) in state.data.begin_commit(sealed) {
             let Upload::Inline(frames) = upload else {
                 return Ok(None);
             };
-            let (placed, pieces) = (Placed::Inline(frames), state.batches.pieces(number));
+            let (placed, pieces) = (Placed::Inline(frames), state.data.batches().pieces(number));
             let extents = self.extents_of(&placed, &pieces)?;
             group.add(inode, number, &placed, &pieces, extents);
         }
         if group.extents > COMMIT_EXTENTS_MAX || group.inline_bytes > COMMAND_BYTES_MAX {
             return Ok(None);
         }
-        Ok(group.files.pop().map(|part| Sealed {
-            part,
-            last_batch,
-            closes,
-        }))
+        Ok(group.files.pop().map(|part| Whole { part, sealed }))
     }
 
     async fn propose_with(
         &self,
-        mut sealed: Sealed<'_>,
+        mut whole: Whole<'_>,
         rename: v1::Change,
     ) -> FsResult<Option<Changed>> {
-        let (inode, generation) = (sealed.part.inode, self.cx.generation());
+        let (inode, generation) = (whole.part.inode, self.cx.generation());
         let build = || {
             let commit = v1::Change {
-                op: Some(change::Op::Commit(self.file_commit(&mut sealed.part))),
+                op: Some(change::Op::Commit(self.file_commit(&mut whole.part))),
                 accepts_terms: true,
                 ..v1::Change::default()
             };
@@ -106,24 +103,22 @@ impl Data {
         let (reply, at) = match answer {
             Ok((reply, at)) if reply.error() == FsError::None && reply.applied > 0 => (reply, at),
             Ok(_) | Err(ClientError::Verdict(_)) => {
-                inode.lock().pieces.tail.answered();
+                inode.state().data.not_committed();
                 return Ok(None);
             }
             Err(error) => {
                 self.refused(inode, None, &error);
                 self.cx.metrics.flush_failures.inc();
-                let at_once = (Instant::now(), Duration::ZERO);
-                inode.lock().retry.get_or_insert(at_once);
+                inode.state().data.health.retry_soon(Instant::now());
                 return Err(error.into());
             }
         };
         let file = reply.files.first().ok_or(Errno::IO)?;
         let attr = file.attr.ok_or(Errno::IO)?;
-        self.committed(&sealed.part, &attr, (at, generation));
-        let mut state = inode.lock();
+        self.committed(&whole.part, &attr, (at, generation));
+        let mut state = inode.state();
         state.quota_room = file.quota_room.unwrap_or(u64::MAX);
-        state.pieces.passed(sealed.last_batch);
-        state.stored_closes = state.stored_closes.max(sealed.closes);
+        state.data.stored(whole.sealed);
         let is_renamed = reply.applied > 1;
         Ok(is_renamed.then_some(Changed {
             reply,

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io;
 use std::time::{Duration, Instant};
 
-use fuse_client::mount::handoff::Snapshot;
+use fuse_client::mount::handoff::inodes_at_risk;
 
 use super::Keeper;
 use super::child::End;
 use crate::locate::mounts::MountNote;
-use crate::service::mount::messages::{BUFFER_INDEX, DEVICE, JOURNAL, READER, STAGING_LOCK};
+use crate::service::mount::messages::{DEVICE, HEAP, LOG, READER, STAGING_LOCK};
 use crate::show::failure::{Failure, Outcome, While};
 
 /// So many crashes within this time end the mount. A request that crashes every worker would
@@ -39,7 +39,7 @@ impl Keeper {
         let hint = format!("{SEE_LOG}; programs get ENOTCONN until you mount again or unmount");
         let failure = Failure::new(why).hint(hint);
         // Workers of earlier releases leave nothing to flush.
-        if !self.kept.descriptors.contains_key(BUFFER_INDEX) {
+        if !self.kept.descriptors.contains_key(HEAP) {
             return Err(failure);
         }
         self.disconnect();
@@ -86,9 +86,8 @@ impl Keeper {
     }
 
     fn inodes_at_risk(&self) -> io::Result<Vec<u64>> {
-        let journal = self.kept.descriptors.get(JOURNAL);
-        let journal = journal.ok_or(io::ErrorKind::NotFound)?.try_clone()?;
-        Ok(Snapshot::after_crash(&journal.into())?.at_risk())
+        let log = self.kept.descriptors.get(LOG);
+        inodes_at_risk(&log.ok_or(io::ErrorKind::NotFound)?.try_clone()?.into())
     }
 
     /// Ends the connection, and tells an unmount that waits why.

@@ -15,7 +15,7 @@ use nix::sys::mman::{MapFlags, MmapAdvise, ProtFlags, madvise, mmap};
 /// Maps `count` zeroed words for the rest of the process's life.
 pub(crate) fn shared_words(count: usize) -> io::Result<(&'static [AtomicU64], File)> {
     let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
-    let file = File::from(memfd_create("heliofs-journal", flags)?);
+    let file = File::from(memfd_create("heliofs-state", flags)?);
     file.set_len((count * size_of::<u64>()) as u64)?;
     Ok((map_words(&file)?, file))
 }
