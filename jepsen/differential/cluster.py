@@ -163,6 +163,9 @@ class Mount:
         self._process.kill()
         self._process.wait()
         run("umount", "--lazy", "--no-canonicalize", "--internal-only", self._point)
+        # `worker` would take its state file for that of a later mount at the same place.
+        for file in Path("/run/heliofs").glob(f"{self._process.pid}.*"):
+            file.unlink(missing_ok=True)
 
 
 def mount_directly(
@@ -239,10 +242,8 @@ class Cluster:
         self._insist("raft", "transfer", self.url, str(self._leader() % len(NODES) + 1))
 
     def kill_mount(self, host: str) -> None:
-        before = self.mounts[host].worker()
         self.mounts[host].kill()
-        self.mounts[host] = self._mount(host)
-        self.mounts[host].worker(other_than=before)
+        self.add_mount(host)
 
     def kill_leader(self) -> None:
         node = self._leader()
