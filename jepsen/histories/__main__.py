@@ -8,7 +8,6 @@ import os
 import random
 import sys
 import time
-from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,7 +16,7 @@ from . import shell
 from .checker import RULES
 from .runner import Result, Runner, Source, drawn, replayed
 from .shrinker import shrink
-from .steps import Step, parse, show
+from .steps import GRAMMAR, OPTIONS, Step, parse, show
 from .world import LAB
 
 
@@ -41,7 +40,7 @@ def parse_options() -> argparse.Namespace:
     add(
         "--seed", type=int, default=random.randrange(10**9), help="the first seed (default: random)"
     )
-    add("--steps", type=positive, default=20, help="the length of a history (default: 20)")
+    add("--steps", type=positive, default=20, help="the steps before the faults end (default: 20)")
     add("--jobs", type=positive, default=2, help="how many histories run at once (default: 2)")
     add(
         "--shrink",
@@ -161,6 +160,19 @@ def search(runner: Runner, options: argparse.Namespace) -> list[Result]:
     return results
 
 
+def coverage(results: Sequence[Result]) -> str:
+    """How often each step and each option was drawn. Those that never were are listed too."""
+    rows = [f"{'STEP':<18}{'DRAWN':>6}{'REJECTED':>10}{'HISTORIES':>11}"]
+    for word in (*GRAMMAR, *OPTIONS):
+        counts = [sum(word in (it.kind, *it.arguments) for it in each.steps) for each in results]
+        rejected = sum(
+            word in (it.kind, *it.arguments) for each in results for it, _ in each.rejected
+        )
+        label = word if word in GRAMMAR else f"… {word}"
+        rows.append(f"{label:<18}{sum(counts):>6}{rejected:>10}{sum(map(bool, counts)):>11}")
+    return "\n".join(rows)
+
+
 def main() -> int:
     options = parse_options()
     options.dir.mkdir(parents=True, exist_ok=True)
@@ -169,12 +181,7 @@ def main() -> int:
         results = [examine(runner, "replay", replayed(options.replay), options.shrink)]
     else:
         results = search(runner, options)
-    tried = Counter(step.kind for it in results for step in it.steps)
-    rejected = Counter(step.kind for it in results for step, _ in it.rejected)
-    say(
-        "steps accepted: "
-        + ", ".join(f"{it} {tried[it] - rejected[it]}/{tried[it]}" for it in sorted(tried))
-    )
+    say(coverage(results))
     failed = sum(it.violation is not None for it in results)
     unknown = sum(it.error is not None for it in results)
     say(f"{len(results) - failed - unknown} passed, {failed} failed, {unknown} without a verdict")

@@ -2,10 +2,10 @@
 
 import re
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
-from .facts import Observation, Outcome, Tree
+from .facts import UNREADABLE, Observation, Outcome, Tree
 from .steps import SITES, Step
 
 COUNTED_LOSS = r"[1-9][0-9,]* commits? that the backup has"
@@ -33,10 +33,24 @@ class Disk:
     shown: int = 0
     tokens: list[str] = field(default_factory=list)
     revoked: set[str] = field(default_factory=set)
+    # Its replica bucket is filled so slowly that it keeps a backlog.
+    slow: bool = False
 
     def revoke(self, tokens: set[str]) -> None:
         self.revoked |= tokens
         self.tokens = [it for it in self.tokens if it not in tokens]
+
+
+@dataclass
+class Region:
+    """What remains of a site when its nodes are lost."""
+
+    # The number of nodes, or 0 if it never had any.
+    size: int = 0
+    # The bucket that its cluster used last.
+    bucket: str | None = None
+    # The other volumes that its nodes are set up to mirror, each with its source.
+    sources: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass
@@ -50,10 +64,20 @@ class Site:
     saved_as_member: bool = False
     # It was succeeded while neither its bucket nor a fence store could record that.
     uninformed: bool = False
+    region: Region = field(default_factory=Region)
+    # One of its three nodes is stopped.
+    degraded: bool = False
+    has_node_image: bool = False
+    # Since this time at the latest, it has not been running together with any other site.
+    isolated_since: float | None = None
+
+    @property
+    def exists(self) -> bool:
+        return self.disk.role not in (Role.EMPTY, Role.DESTROYED)
 
     @property
     def serves(self) -> bool:
-        return self.up and self.disk.role not in (Role.EMPTY, Role.DESTROYED)
+        return self.up and self.exists
 
 
 @dataclass
@@ -78,6 +102,9 @@ class Model:
     sites: dict[str, Site] = field(default_factory=lambda: {name: Site() for name in SITES})
     # The site whose disk has the volume's current state.
     owner: str | None = None
+    last_owner: str | None = None
+    takeovers: int = 0
+    has_backup: bool = True
     bucket: str = FIRST_BUCKET
     backup: Backup = field(default_factory=Backup)
     fenced: bool = False
@@ -90,6 +117,16 @@ class Model:
     drills: dict[str, list[Tree]] = field(default_factory=dict)
     # The volumes that mirrors have formatted, each with the sites that write and mirror it.
     mutual: dict[str, tuple[str, str]] = field(default_factory=dict)
+    # The mounts that outlive the steps, each with the sites that it names.
+    clients: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    # Each name and version that a step has tried to write.
+    written: set[tuple[str, str]] = field(default_factory=set)
+    # Those whose objects may be deleted, because they were replaced in a volume without a backup.
+    released: set[tuple[str, str]] = field(default_factory=set)
+    # Since this time at the latest, the owner has had the files `trees[-1]`.
+    unchanged_since: float | None = None
+    # A source's disks were rolled back, so a position may stand for two different commits.
+    forked: bool = False
 
     @property
     def running_owner(self) -> str | None:
@@ -103,6 +140,47 @@ class Model:
     def backup_bucket(self) -> str:
         return self.backup.bucket or self.bucket
 
+    @property
+    def has_faults(self) -> bool:
+        """Whether a store or a node that exists is down."""
+        down = (it.degraded or not it.up for it in self.sites.values() if it.exists)
+        return self.outage is not None or any(down)
+
+    @property
+    def has_lost_objects(self) -> bool:
+        return any(self.released.intersection(it.items()) for it in self.allowed)
+
+    def is_isolated(self, name: str) -> bool:
+        others = (site.serves for other, site in self.sites.items() if other != name)
+        return not (self.sites[name].up and any(others))
+
+    def named_by(self, client: str) -> tuple[str, ...]:
+        """The sites that a mount would name if it started now."""
+        return tuple(
+            name
+            for name, site in self.sites.items()
+            if client in (name, "all") and site.exists and site.disk.role is not Role.DRILL
+        )
+
+    def excuse(self, seen: Observation) -> Observation:
+        """Counts a file as read if nothing had to keep the objects of an older disk's version."""
+
+        def excused(tree: Tree | None) -> Tree | None:
+            for known in (*self.allowed, *reversed(self.trees)):
+                if tree and tree.keys() == known.keys():
+                    differing = {it for it in known.items() if it not in tree.items()}
+                    if differing <= self.released and all(
+                        tree[name] == UNREADABLE for name, _ in differing
+                    ):
+                        return known
+            return tree
+
+        return replace(
+            seen,
+            visits={name: replace(it, tree=excused(it.tree)) for name, it in seen.visits.items()},
+            clients={name: replace(it, tree=excused(it.tree)) for name, it in seen.clients.items()},
+        )
+
     def trees_at(self, moment: str) -> list[Tree]:
         if moment == "latest":
             return [*self.allowed, self.trees[self.backup.disk.shown]]
@@ -112,6 +190,8 @@ class Model:
         """Records a step. A command that is rejected must leave the volume as it was."""
         if step.kind in ("write", "remove"):
             self._change_file(step, outcome)
+        elif step.kind in ("attach", "detach"):
+            self._change_client(step, outcome)
         elif step.arguments and step.subject in SITES:
             self._change_machine(step, outcome)
             if outcome.ok:
@@ -130,18 +210,29 @@ class Model:
         elif self.owner is None and not informed:
             # A loss that was announced has not happened, so a recovery must still avoid it.
             self.allowed = [self.trees[-1], self.trees[self.backup.disk.shown]]
+            self._accept_old_disk()
         if self.owner and self.owner in seen.visits:
             visit = seen.visits[self.owner]
-            self.fenced = visit.fenced
+            self.fenced = visit.fenced if visit.responds else self.fenced
             if visit.tree is not None and visit.tree in self.allowed:
                 self.allowed = [visit.tree]
                 if visit.tree != self.trees[-1]:
+                    if not self.has_backup:
+                        self.released |= self.trees[-1].items() - visit.tree.items()
                     self.trees.append(visit.tree)
+                    self.unchanged_since = seen.ended
         for name, visit in seen.visits.items():
             matches = [index for index, tree in enumerate(self.trees) if tree == visit.tree]
             disk = self.sites[name].disk
             if matches and self.trees[disk.shown] != visit.tree:
                 disk.shown = matches[-1]
+            if visit.bucket and disk.role is not Role.DRILL:
+                self.sites[name].region.bucket = visit.bucket
+        for name, site in self.sites.items():
+            if not self.is_isolated(name):
+                site.isolated_since = None
+            elif site.isolated_since is None:
+                site.isolated_since = seen.ended
         if self.owner and self.owner in seen.writers and seen.backed_up:
             self.backup.disk = deepcopy(self.sites[self.owner].disk)
             self.backup.current = True
@@ -150,13 +241,23 @@ class Model:
         tree = {name: it for name, it in self.allowed[0].items() if name != step.subject}
         if step.kind == "write":
             tree[step.subject] = str(self.number)
+            self.written.add((step.subject, str(self.number)))
         self.allowed = [tree] if outcome.ok else [*self.allowed, tree]
+
+    def _change_client(self, step: Step, outcome: Outcome) -> None:
+        if step.kind == "detach":
+            del self.clients[step.subject]
+        elif outcome.ok:
+            self.clients[step.subject] = self.named_by(step.subject)
 
     def _change_volume(self, step: Step) -> None:
         match step.kind:
             case "format":
                 self.sites["a"] = Site(True, Disk(Role.SOURCE, tokens=[f"token{self.number}"]))
-                self.owner, self.fenced = "a", step.subject == "fenced"
+                self.sites["a"].region.size = 3 if "three" in step.arguments else 1
+                self.owner = self.last_owner = "a"
+                self.fenced = step.subject == "fenced"
+                self.has_backup = "no-backup" not in step.arguments
             case "mark":
                 self.backup.marks[step.subject] = self.allowed[0]
                 self.backup.promised.add(step.subject)
@@ -171,41 +272,73 @@ class Model:
                 self.outage = "fence" if step.subject == "fence" else self.bucket
             case "repair":
                 self.outage = None
+            case "heal":
+                for site in self.sites.values():
+                    site.disk.slow = False
 
     def _change_machine(self, step: Step, outcome: Outcome) -> None:
         name, site = step.subject, self.sites[step.subject]
+        site.region.size = site.region.size or (3 if "three" in step.arguments else 1)
+        if step.kind in ("stop", "restart", "boot-node", "save-disk", "roll-disk-back"):
+            site.degraded = False
         match step.kind:
             case "stop":
                 site.up = False
             case "boot" | "recover" | "drill":
                 site.up = True
+            case "stop-node":
+                site.degraded = True
+            case "save-node":
+                site.has_node_image = True
             case "mirror":
-                site.up, site.disk = (
-                    True,
-                    Disk(Role.MIRROR, self.owner, tokens=[f"token{self.number}"]),
-                )
+                assert self.owner
+                site.up, site.region.sources = True, {}
+                site.disk = Disk(Role.MIRROR, self.owner, tokens=[f"token{self.number}"])
+                site.disk.slow = outcome.ok and "slow" in step.arguments
                 if "mutual" in step.arguments:
-                    assert self.owner
                     self.mutual[f"own{self.number}"] = (name, self.owner)
+                    self.sites[self.owner].region.sources[f"own{self.number}"] = name
+                    self.sites[self.owner].degraded = False
             case "wipe":
-                self.sites[name] = Site()
+                self._wipe(name)
+            case "retire" if outcome.ok:
+                self._wipe(name)
             case "save-disk":
                 site.saved, site.saved_as_member = deepcopy(site.disk), "member" in step.arguments
                 site.saved_backup = self.backup_bucket
             case "roll-disk-back":
                 assert site.saved
-                site.up, site.disk = True, deepcopy(site.saved)
+                site.up, site.disk, site.has_node_image = True, deepcopy(site.saved), False
+                self.forked |= site.disk.role is Role.SOURCE
                 # An old disk has no credentials for a bucket to which the backup has moved since.
-                knows_backup = site.saved_backup == self.backup_bucket
+                knows_backup = self.has_backup and site.saved_backup == self.backup_bucket
                 if self.owner == name and site.disk.role is Role.SOURCE and knows_backup:
                     site.disk.revoke(self.backup.disk.revoked)
                 if outcome.ok and self.owner in (name, None):
                     self._accept_announced_loss(site, outcome)
-        if step.kind in ("wipe", "roll-disk-back"):
-            self.mutual = {it: sites for it, sites in self.mutual.items() if name not in sites}
-        if step.kind in ("wipe", "roll-disk-back") and self.owner == name:
+                self._lose_state(name)
+
+    def _wipe(self, name: str) -> None:
+        self.sites[name] = Site(region=self.sites[name].region)
+        self.clients.pop(name, None)
+        self._lose_state(name)
+
+    def _lose_state(self, name: str) -> None:
+        self.mutual = {it: sites for it, sites in self.mutual.items() if name not in sites}
+        for site in self.sites.values():
+            site.region.sources = {it: at for it, at in site.region.sources.items() if at != name}
+        if self.owner == name:
             self.owner = None
             self.allowed = self.trees_at("latest")
+        if self.owner is None:
+            self._accept_old_disk()
+
+    def _accept_old_disk(self) -> None:
+        """Without a backup, nothing can tell the last owner that its disk was rolled back."""
+        assert self.last_owner
+        disk = self.sites[self.last_owner].disk
+        if not self.has_backup and disk.role is Role.SOURCE:
+            self.allowed = [*self.allowed, self.trees[disk.shown]]
 
     def _change_role(self, step: Step, outcome: Outcome) -> None:
         name, site = step.subject, self.sites[step.subject]
@@ -229,7 +362,7 @@ class Model:
                 moment = step.arguments[1]
                 self.allowed = self.trees_at(moment)
                 if step.kind == "recover":
-                    site.disk = deepcopy(self.backup.disk)
+                    site.disk = replace(deepcopy(self.backup.disk), slow=False)
                 else:
                     site.disk.revoke(self.backup.disk.revoked)
                 if moment != "latest":
@@ -249,7 +382,9 @@ class Model:
             self.allowed = [*self.allowed, *self.trees[site.disk.shown :]]
 
     def _take_over(self, name: str) -> None:
-        self.owner = name
+        self.owner = self.last_owner = name
+        self.takeovers += 1
+        self.unchanged_since = None
         self.sites[name].disk.role = Role.SOURCE
         self.sites[name].uninformed = False
         self.backup.current = False

@@ -9,9 +9,11 @@ from pathlib import Path
 from threading import Event
 
 from . import shell
+from .advice import Operator
 from .checker import LINEAGE_DELAY, Violation, check
-from .facts import Outcome
-from .generator import Generator, possible
+from .choices import possible
+from .facts import Observation, Outcome
+from .generator import Generator
 from .model import Model
 from .steps import Step
 from .world import Inconclusive, World, open_world
@@ -21,11 +23,7 @@ Source = Callable[[Model], Iterator[Step]]
 
 
 def drawn(seed: int, length: int) -> Source:
-    def steps(model: Model) -> Iterator[Step]:
-        generator = Generator(seed)
-        return (generator.draw(model, index == length - 1) for index in range(length))
-
-    return steps
+    return lambda model: Generator(seed).history(model, length)
 
 
 def replayed(steps: Sequence[Step]) -> Source:
@@ -69,7 +67,7 @@ class Runner:
         for step in source(model):
             self._pause(0)
             result.steps.append(step)
-            outcome = world.perform(model, step)
+            outcome = world.perform(str(step), shell.commands(model, step))
             if not outcome.ok:
                 result.rejected.append((step, outcome.reason))
             model.apply(step, outcome)
@@ -87,15 +85,22 @@ class Runner:
         ended = time.monotonic()
         world.replicate(model)
         first_round: int | None = None
+        operator = Operator()
         while True:
             waited = time.monotonic() - ended
             if first_round is not None:
                 world.script[first_round:] = [f"sleep {waited:.0f}"]
-            seen = world.observe(model)
+            seen = model.excuse(world.observe(model, step))
             violations = [
                 it for it in check(model, step, outcome, seen) if it.rule not in self.ignored
             ]
             urgent = min(violations, key=lambda it: it.grace, default=None)
+            may_repair = step.kind == "heal" and (not urgent or urgent.grace > 0)
+            if may_repair and (followed := self._follow_advice(world, model, operator, seen)):
+                outcome = Outcome(True, outcome.output + followed.output)
+                ended, first_round = time.monotonic(), None
+                self._pause(1)
+                continue
             # A writer becomes the owner only once it has had the time to notice that it is not.
             is_claimed = model.owner is None and seen.writers
             grace = urgent.grace if urgent else LINEAGE_DELAY if is_claimed else 0
@@ -107,8 +112,18 @@ class Runner:
             self._pause(min(1 + waited / 2, ended + grace - time.monotonic()))
         model.learn(seen)
         if model.running_owner and seen.backed_up:
-            model.bucket, model.backup.bucket = world.buckets(model.running_owner)
+            model.bucket, model.backup.bucket = world.buckets(model, model.running_owner)
         return None
+
+    def _follow_advice(
+        self, world: World, model: Model, operator: Operator, seen: Observation
+    ) -> Outcome | None:
+        advice = operator.choose(model, seen)
+        if not advice:
+            return None
+        outcome = world.perform("`status` suggests this", [f"try insist {advice.command}"])
+        model.apply(advice.step, outcome)
+        return outcome
 
     def _pause(self, seconds: float) -> None:
         if self.interrupted.wait(seconds):

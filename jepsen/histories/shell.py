@@ -12,24 +12,34 @@ SURE = " --i-know-the-source-is-dead"
 
 def commands(model: Model, step: Step) -> list[str]:
     """heliofs may reject the command that begins with `try`. All others must succeed."""
+    if step.kind == "attach":
+        volumes = ",".join(f"${it}/vol" for it in model.named_by(step.subject))
+        follow = "" if "," in volumes else " --follow-promotion"
+        return [f"try attach mnt-{step.subject} 1G {volumes}{follow}"]
+    if step.kind == "detach":
+        return [f"detach mnt-{step.subject}"]
+    sizing = []
+    if "three" in step.arguments:
+        sizing = [f"three_nodes {'a' if step.kind == 'format' else step.subject}"]
     if step.arguments and step.subject in model.sites:
-        return _on_site(model, step)
+        return sizing + _on_site(model, step)
+    return sizing + _on_volume(model, step)
+
+
+def _on_volume(model: Model, step: Step) -> list[str]:
     owner, number = model.owner, model.number
     match step.kind:
         case "format":
             create = f"heliofs format $a/vol --storage file --bucket ~/{FIRST_BUCKET} --deletion-grace 1s"
             if "encrypted" in step.arguments:
                 create = f"export HELIOFS_PASSPHRASE=for-tests; {create} --encrypt"
-            if step.subject == "unfenced":
-                return ["start a", create, _grant(model, "a"), _save_tokens(model, "a")]
-            create += " --fence-store $FENCE --fence-lease 5s"
-            return [
-                "start_fence_store",
-                "start a",
-                create,
-                _grant(model, "a"),
-                _save_tokens(model, "a"),
-            ]
+            lines = ["build a", _grant(model, "a")]
+            if step.subject == "fenced":
+                create += " --fence-store $FENCE --fence-lease 5s"
+                lines.insert(0, "start_fence_store")
+            if "no-backup" in step.arguments:
+                return [*lines, f"{create} --no-backup"]
+            return [*lines, create, _save_tokens(model, "a")]
         case "write":
             return [f"try change {owner} store {step.subject} {number}"]
         case "remove":
@@ -42,7 +52,8 @@ def commands(model: Model, step: Step) -> list[str]:
         case "revoke":
             assert owner
             token = model.sites[owner].disk.tokens[-1]
-            return [f"try heliofs admin delete token ${owner} {token}", _save_tokens(model, owner)]
+            saving = [_save_tokens(model, owner)] if model.has_backup else []
+            return [f"try heliofs admin delete token ${owner} {token}", *saving]
         case "move-bucket":
             return [f"try heliofs config ${owner}/vol --bucket ~/bucket{number}"]
         case "move-backup":
@@ -58,6 +69,11 @@ def commands(model: Model, step: Step) -> list[str]:
             return [
                 "rm fence.down" if model.outage == "fence" else f"await 10 unhide {model.outage}"
             ]
+        case "heal":
+            # A site that has been promoted and has copied everything has no limit to lift.
+            return [
+                f"unthrottle {name} || true" for name, it in model.sites.items() if it.disk.slow
+            ]
     raise ValueError(f"`{step}` has no commands")
 
 
@@ -66,26 +82,15 @@ def _on_site(model: Model, step: Step) -> list[str]:
     volume, is_up = f"${name}/vol", model.sites[name].up
     sure = SURE if "sure" in step.arguments else ""
     stop, start = [f"stop {name}"] if is_up else [], [f"start {name}"]
+    wipe = [*stop, *([f"abandon mnt-{name}"] if name in model.clients else []), f"rm -r {name}"]
     match step.kind:
         case "mirror":
-            lines = [
-                *stop,
-                f"rm -rf {name}",
-                f"start {name} --mirror-of ${model.owner}",
-                _grant(model, name),
+            return [*stop, f"rm -rf {name}", *_mirror(model, step)]
+        case "retire":
+            return [
+                f"try retire {name} {model.owner}",
+                f"((step_status)) || {{ {'; '.join(wipe)}; }}",
             ]
-            lines.append(f"await 60 caught_up {name} {model.owner}")
-            if "mutual" in step.arguments:
-                own = f"own{model.number}"
-                lines += [
-                    f"heliofs format ${name}/{own} --storage file --bucket ~/{own} --no-backup",
-                    f"add_source {model.owner} {name}",
-                ]
-            if "replica" in step.arguments:
-                lines.append(
-                    f"try heliofs mirror bucket {volume} --storage file --bucket ~/bucket{model.number}"
-                )
-            return lines
         case "promote":
             return [f"try heliofs mirror promote {volume} --timeout 20s"]
         case "force" if "take-back" in step.arguments:
@@ -94,14 +99,16 @@ def _on_site(model: Model, step: Step) -> list[str]:
             return [f"try heliofs mirror promote {volume} --force{sure}"]
         case "rejoin":
             return [
-                f"try heliofs mirror rejoin {volume} --of ${model.owner}/vol --export tail{model.number}.json"
+                f"try insist heliofs mirror rejoin {volume} --of ${model.owner}/vol --export tail{model.number}.json"
             ]
         case "stop":
             return stop
-        case "boot":
-            return start
+        case "boot" | "restart":
+            return [*stop, f"start {' '.join(step.arguments)}"]
+        case "stop-node" | "boot-node" | "save-node" | "restore-node":
+            return [str(step).replace("-", "_")]
         case "wipe":
-            return [*stop, f"rm -r {name}"]
+            return wipe
         case "save-disk":
             lines = [
                 *stop,
@@ -128,8 +135,8 @@ def _on_site(model: Model, step: Step) -> list[str]:
                 flags += f" --at {_moment(step.arguments[1])}"
             target = volume if step.kind == "recover-in-place" else f"${name}"
             return [
-                *([] if is_up else start),
-                f"try heliofs backup recover {target} {_buckets(model, step)}{flags}",
+                *([] if is_up else _rebuild(model, step)),
+                f"try heliofs backup recover {target} {buckets(model, step)}{flags}",
             ]
         case "gc":
             return [f"try heliofs gc {volume} --delete{sure}"]
@@ -138,6 +145,40 @@ def _on_site(model: Model, step: Step) -> list[str]:
                 f"try heliofs destroy {volume} --yes{' --force' if 'force' in step.arguments else ''}"
             ]
     raise ValueError(f"`{step}` has no commands")
+
+
+def _mirror(model: Model, step: Step) -> list[str]:
+    name, owner = step.subject, model.owner
+    lines = [f"build {name} --mirror-of ${owner}", _grant(model, name)]
+    lines.append(f"await 60 caught_up {name} {owner}")
+    if "mutual" in step.arguments:
+        own = f"own{model.number}"
+        lines += [
+            f"heliofs format ${name}/{own} --storage file --bucket ~/{own} --no-backup",
+            f"add_source {owner} {name}",
+        ]
+    if "shared" in step.arguments:
+        return lines
+    former = model.sites[name].region.bucket
+    bucket = former if "former" in step.arguments else f"bucket{model.number}"
+    give = f"try insist heliofs mirror bucket ${name}/vol --storage file --bucket ~/{bucket}"
+    if "slow" not in step.arguments:
+        return [*lines, give]
+    reader = f"heliofs admin create token ${name}/vol --read-only >{name}/reader"
+    return [*lines, f"{give} --copy-limit 1K", f"((step_status)) || {reader}"]
+
+
+def _rebuild(model: Model, step: Step) -> list[str]:
+    """A lost region's empty nodes mirror the other volumes again, as their settings say."""
+    name = step.subject
+    sources = {
+        volume: source
+        for volume, source in model.sites[name].region.sources.items()
+        if step.kind == "recover" and model.sites[source].up
+    }
+    flags = "".join(f" --mirror-of ${source}/{volume}" for volume, source in sources.items())
+    loaded = (f"await 60 heliofs mirror token ${name}/{volume}" for volume in sources)
+    return [f"build {name}{flags}", *loaded]
 
 
 def _grant(model: Model, site: str) -> str:
@@ -150,7 +191,7 @@ def _save_tokens(model: Model, site: str) -> str:
     return f"await 45 heliofs backup mark ${site}/vol tokens{model.number}"
 
 
-def _buckets(model: Model, step: Step) -> str:
+def buckets(model: Model, step: Step) -> str:
     if "first-bucket" in step.arguments:
         return f"~/{FIRST_BUCKET}"
     if model.backup.bucket and "data-bucket" not in step.arguments:
@@ -171,6 +212,18 @@ def backup(model: Model) -> str:
 
 def past(model: Model, moment: str) -> str:
     return f"past {_moment(moment)} {backup(model)}"
+
+
+def catches_up(model: Model, name: str) -> str:
+    """With its objects, unless some were deleted for good. The operator keeps a worker running."""
+    wait = f"caught_up {name} {model.owner}"
+    if model.has_lost_objects:
+        return wait
+    return f"{wait} && {{ fill_replica {name}; {wait} --data; }}"
+
+
+def use(client: str) -> str:
+    return f"use mnt-{client}"
 
 
 def replicates(model: Model, volume: str) -> str:

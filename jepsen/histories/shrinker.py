@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from .steps import Step
 
 SIMPLER = {"fenced": "unfenced", "replica": "shared", "member": "alone"}
+OPTIONAL = ("mutual", "three", "slow", "encrypted", "bare")
 # No other step needs these to be possible, so a history often fails without any of them.
 INDEPENDENT = ("move-bucket", "move-backup", "outage", "repair", "gc", "drill", "revoke", "remove")
 
@@ -36,7 +37,8 @@ def _edits(steps: History) -> Iterator[Callable[[History], History]]:
     for size in (1, 2):
         for start in range(len(steps) - size, 0, -1):
             yield _without_range(start, start + size)
-    yield _one_way
+    for word in OPTIONAL:
+        yield _without_word(word)
     for word in SIMPLER:
         yield _simplified(word)
 
@@ -50,8 +52,10 @@ def _without_range(start: int, end: int) -> Callable[[History], History]:
     return lambda steps: steps[:start] + steps[end:] if end < len(steps) else steps
 
 
-def _one_way(steps: History) -> History:
-    return tuple(Step(it.kind, it.arguments[:2]) if it.kind == "mirror" else it for it in steps)
+def _without_word(word: str) -> Callable[[History], History]:
+    return lambda steps: tuple(
+        Step(step.kind, tuple(it for it in step.arguments if it != word)) for step in steps
+    )
 
 
 def _simplified(word: str) -> Callable[[History], History]:

@@ -11,26 +11,36 @@ MARKS = ("m1", "m2", "m3")
 SITE, FILE, MARK = (f"({'|'.join(names)})" for names in (SITES, FILES, MARKS))
 # A moment is `latest`, a mark's name, or with `@` the time just after that mark.
 MOMENT = f"(latest|@?{MARK})"
+# A mount names one site, or `all` that have the volume.
+CLIENT = f"({SITE}|all)"
 
 # A step without a site acts on the cluster that owns the volume. `sure` stands for
 # --i-know-the-source-is-dead.
 GRAMMAR = {
-    "format": "(fenced|unfenced)( encrypted)?",
+    "format": "(fenced|unfenced)( encrypted)?( no-backup)?( three)?",
     "write": FILE,
     "remove": FILE,
     "mark": MARK,
     "revoke": "",
     "move-bucket": "",
     "move-backup": "",
-    "mirror": f"{SITE} (shared|replica)( mutual)?",
+    "mirror": f"{SITE} (shared|replica|former)( slow)?( mutual)?( three)?",
+    "retire": SITE,
     "promote": SITE,
     "force": f"{SITE} (plain|sure|take-back)",
     "rejoin": SITE,
     "stop": SITE,
-    "boot": SITE,
+    "boot": f"{SITE}( bare)?",
+    "restart": f"{SITE}( bare)?",
     "wipe": SITE,
     "save-disk": f"{SITE} (alone|member)",
     "roll-disk-back": SITE,
+    "stop-node": f"{SITE} (leader|follower)",
+    "boot-node": f"{SITE}( bare)?",
+    "save-node": f"{SITE} (leader|follower)",
+    "restore-node": SITE,
+    "attach": CLIENT,
+    "detach": CLIENT,
     "recover": f"{SITE} {MOMENT} (plain|sure|data-bucket|first-bucket)",
     "recover-in-place": f"{SITE} {MOMENT}",
     "drill": f"{SITE} {MOMENT}",
@@ -38,7 +48,10 @@ GRAMMAR = {
     "destroy": f"{SITE} (plain|force)",
     "outage": "(bucket|fence)",
     "repair": "",
+    "heal": "",
 }
+# The arguments that lead to states of their own, so that a run counts them like steps.
+OPTIONS = ("three", "no-backup", "former", "slow", "mutual", "bare")
 
 
 @dataclass(frozen=True)

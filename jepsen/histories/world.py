@@ -3,12 +3,13 @@
 import json
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, TextIO
 
-from . import shell
+from . import shell, status
 from .facts import Observation, Outcome, Tree, Visit, parse_tree
 from .model import Model, Role
 from .steps import Step
@@ -37,11 +38,11 @@ class World:
     def can_mirror_mutually(self) -> bool:
         return self._run("heliofs meta --help | grep -e --mirror-tls-ca", quiet=True).ok
 
-    def perform(self, model: Model, step: Step) -> Outcome:
-        self.script += ["", f"# {step}"]
-        print(f"\n# {step}", file=self._log)
+    def perform(self, title: str, commands: Sequence[str]) -> Outcome:
+        self.script += ["", f"# {title}"]
+        print(f"\n# {title}", file=self._log)
         outcome = Outcome(True)
-        for command in shell.commands(model, step):
+        for command in commands:
             self.script.append(command)
             if command.startswith("try "):
                 outcome = self._run(command)
@@ -58,48 +59,83 @@ class World:
             return
         for name, site in model.sites.items():
             if site.up and site.disk.role is Role.MIRROR:
-                self._record(f"caught_up {name} {owner} && fill_replica {name} || true")
+                fill = "" if site.disk.slow else f" && fill_replica {name}"
+                self._record(f"caught_up {name} {owner}{fill} || true")
 
-    def observe(self, model: Model) -> Observation:
-        visits = {
-            name: self._visit(model, name) for name, site in model.sites.items() if site.serves
+    def observe(self, model: Model, step: Step) -> Observation:
+        clients = {
+            name: self._use(shell.use(name))
+            for name, sites in model.clients.items()
+            if model.running_owner in sites or all(model.sites[it].serves for it in sites)
         }
+        # The owner comes last, so that the mirrors are seen before its probe gives them a backlog.
+        serving = [name for name, site in model.sites.items() if site.serves]
+        serving.sort(key=lambda it: it == model.owner)
+        visits = {name: self._visit(model, step, name) for name in serving}
         unreplicated = tuple(
             volume
             for volume, sites in model.mutual.items()
             if all(model.sites[it].up for it in sites)
             and not self._record(shell.replicates(model, volume)).ok
         )
-        if model.bucket_is_down or model.destroyed:
-            return Observation(visits, backed_up=False, unreplicated=unreplicated)
-        writers = [
-            name for name, it in visits.items() if it.writable and model.owner in (name, None)
-        ]
-        backed_up = bool(writers) and self._record(f"backed_up {writers[0]}").ok
-        readable = backed_up or model.backup.current
-        return Observation(visits, self._moments(model) if readable else {}, backed_up, unreplicated)
+        seen = Observation(visits, backed_up=False, unreplicated=unreplicated, clients=clients)
+        if not (model.bucket_is_down or model.destroyed):
+            cached = {it: parse_tree(self._record(f"revisit {it}").output) for it in seen.writers}
+            seen = self._with_backup(model, replace(seen, cached=cached))
+        return replace(seen, ended=time.monotonic())
 
-    def buckets(self, site: str) -> tuple[str, str | None]:
+    def buckets(self, model: Model, site: str) -> tuple[str, str | None]:
         """The volume's bucket and the backup's separate one, as an operator would note them."""
         data = Path(self._json(f"heliofs config ${site}/vol")["bucket"]).name
+        if not model.has_backup:
+            return data, None
         [backup] = self._json(f"heliofs backup status ${site}/vol")
         return data, Path(backup["bucket"]).name if backup["separate_bucket"] else None
 
-    def _visit(self, model: Model, name: str) -> Visit:
-        status = self._run(f"healthy {name} 2>/dev/null", quiet=True)
-        try:
-            volumes = json.loads(status.output)["volumes"]
-        except ValueError as error:
-            raise Inconclusive(f"{name} does not respond to `status`; see {name}.log") from error
-        output = self._record(f"visit {name}").output
-        revoked = sorted(model.sites[name].disk.revoked)
-        return Visit(
-            tree=parse_tree(output),
-            writable="writable" in output.splitlines(),
-            healthy=status.ok,
-            fenced=any(volume["fence_store"] for volume in volumes),
-            accepted_tokens=frozenset(it for it in revoked if self._run(f"accepts {name} {it}").ok),
+    def _visit(self, model: Model, step: Step, name: str) -> Visit:
+        site, owner, began = model.sites[name], model.running_owner, time.monotonic()
+        level = site.region.size == 1 or (not site.degraded and self._run(f"level {name}").ok)
+        health = self._run(f"healthy {name} 2>/dev/null", quiet=True)
+        report = status.parse(health.output)
+        if not report:
+            self._log.write(health.output)
+            return Visit(None, responds=False, level=level, caught_up=False)
+        print(*report.problems, sep="\n", end="\n" if report.problems else "", file=self._log)
+        replication, caught_up = None, True
+        if name != owner and site.disk.role is not Role.DRILL:
+            mirror = self._run(f"heliofs mirror status ${name}/vol --json 2>/dev/null", quiet=True)
+            replication = status.parse_replication(mirror.output)
+            print(replication, file=self._log)
+            # The wait is long where it fails, so it is left out unless a rule depends on it.
+            if owner and step.kind == "heal":
+                caught_up = self._record(shell.catches_up(model, name)).ok
+            elif owner and health.ok:
+                caught_up = self._run(f"caught_up {name} {owner}").ok
+        tokens = sorted(site.disk.revoked) + (site.disk.tokens if step.kind == "recover" else [])
+        return replace(
+            self._use(f"visit {name}"),
+            healthy=health.ok,
+            fenced=report.fenced,
+            accepted_tokens=frozenset(it for it in tokens if self._run(f"accepts {name} {it}").ok),
+            level=level,
+            caught_up=caught_up,
+            replication=replication,
+            bucket=report.bucket,
+            suggestions=report.suggestions,
+            began=began,
         )
+
+    def _use(self, command: str) -> Visit:
+        output = self._record(command).output
+        return Visit(parse_tree(output), writable="writable" in output.splitlines())
+
+    def _with_backup(self, model: Model, seen: Observation) -> Observation:
+        writers = [name for name in seen.writers if model.owner in (name, None)]
+        if not model.has_backup:
+            return replace(seen, backed_up=bool(writers))
+        backed_up = bool(writers) and self._record(f"backed_up {writers[0]}").ok
+        moments = self._moments(model) if backed_up or model.backup.current else {}
+        return replace(seen, moments=moments, backed_up=backed_up)
 
     def _moments(self, model: Model) -> dict[str, Tree | None]:
         marks = set(model.backup.promised)
@@ -140,14 +176,14 @@ class World:
         print(f"[{time.monotonic() - self._began:.1f} s] {command}", file=self._log, flush=True)
         try:
             self._lab.stdin.write(f"{{ {command}; }} >output 2>&1; echo $?\n".encode())
-            status = int(self._lab.stdout.readline())
+            code = int(self._lab.stdout.readline())
         except (BrokenPipeError, ValueError) as error:
             raise Inconclusive("the lab has ended; see history.log") from error
         output = (self._directory / "output").read_text(errors="replace")
-        self._log.write(("" if quiet else output) + (f"(status {status})\n" if status else ""))
-        if status >= ABNORMAL and command.startswith("try heliofs"):
+        self._log.write(("" if quiet else output) + (f"(status {code})\n" if code else ""))
+        if code >= ABNORMAL and command.startswith(("try heliofs", "try insist")):
             raise Inconclusive(f"`{command}` crashed or timed out: {output.strip()}")
-        return Outcome(status == 0, output)
+        return Outcome(code == 0, output)
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-# The shell functions in which histories are run and printed. A site is a cluster of one node.
+# The shell functions in which histories are run and printed. A site is one region's cluster.
 # shellcheck shell=bash
 
 umask 077
@@ -6,16 +6,17 @@ head -c 24 /dev/urandom | base64 >token
 export HELIOFS_TOKEN_FILE=$PWD/token AWS_EC2_METADATA_DISABLED=true
 export HELIOFS_ACCESS_KEY=unused HELIOFS_SECRET_KEY=unused HELIOFS_ACCESS_KEY_FENCE=unused HELIOFS_SECRET_KEY_FENCE=unused
 export a=helio://127.0.0.1:7001 b=helio://127.0.0.1:7002 c=helio://127.0.0.1:7003 FENCE=http://127.0.0.1:7009/fences
-declare -A nodes
-mkdir mnt
+declare -A nodes stopped imaged mounts
+probes=1000
+export MOUNT=mnt
 
 heliofs() { timeout -k 5 180 "$HELIOFS" "$@"; }
 
 # SECONDS COMMAND…: repeats the command until it succeeds, and prints its last output.
 await() {
-    local deadline=$((SECONDS + $1)) status
-    while "${@:2}" >await.out 2>&1; status=$?; ((status && SECONDS < deadline)); do sleep 0.4; done
-    cat await.out
+    local deadline=$((SECONDS + $1)) log=await${#FUNCNAME[@]}.out status
+    while "${@:2}" >"$log" 2>&1; status=$?; ((status && SECONDS < deadline)); do sleep 0.4; done
+    cat "$log"
     return "$status"
 }
 
@@ -27,29 +28,110 @@ try() {
     return "$step_status"
 }
 
+# COMMAND…: an operator who repeats a rejected command with the --force that its hint suggests.
+insist() {
+    "$@" >hint 2>&1
+    local status=$?
+    cat hint
+    if ((status == 0 || status > 100)) || ! grep -q -e --force hint; then return "$status"; fi
+    echo "following the hint"
+    "$@" --force
+}
+
 ## Servers
 
-# SITE [FLAG]…: starts the node. It keeps the flags of its first start.
+# SITE ID
+address() {
+    local first=${!1%%,*}
+    echo "127.0.0.1:$((${first##*:} + 10 * ($2 - 1)))"
+}
+
+# SITE: gives the site three addresses, before its first start.
+three_nodes() { export "$1=${!1},$(address "$1" 2),$(address "$1" 3)"; }
+ids() { if [[ ${!1} == *,* ]]; then echo 1 2 3; else echo 1; fi; }
+
+# SITE ID [bare]: starts one node. `bare` omits the site's --mirror-of flags.
+launch() {
+    local flags=()
+    [[ ${3-} == bare ]] || read -ra flags <"$1/flags"
+    (($2 > 1)) || flags+=(--init)
+    # A busy machine must not cause elections, which would leave the outcome of commands unknown.
+    [[ ${!1} != *,* ]] || flags+=(--heartbeat 300ms --election-min 1500ms --election-max 2s)
+    "$HELIOFS" meta --id "$2" --data-dir "$PWD/$1/$2" --listen "$(address "$1" "$2")" --session-timeout 10s "${flags[@]}" >>"$1$2.log" 2>&1 &
+    nodes[$1$2]=$!
+}
+
+# PID
+end() {
+    kill -9 "$1"
+    wait "$1" || true
+} 2>/dev/null
+
+responds() { heliofs admin list token "${!1}" >/dev/null; }
+
+# SITE [FLAG]…: forms a cluster from empty nodes, which keep these flags.
+build() {
+    local id
+    mkdir "$1" && echo "${*:2}" >"$1/flags" || return
+    for id in $(ids "$1"); do launch "$1" "$id"; done
+    for id in $(ids "$1"); do
+        ((id == 1)) || await 120 heliofs raft add "helio://$(address "$1" 1)" "$id" "$(address "$1" "$id")" || return
+    done
+    await 120 responds "$1"
+}
+
+# SITE [bare]: starts all nodes from their disks.
 start() {
-    local flags
-    [[ -d $1 ]] || { mkdir "$1"; echo "${*:2}" >"$1/flags"; }
-    read -ra flags <"$1/flags"
-    "$HELIOFS" meta --id 1 --init --data-dir "$PWD/$1/data" --listen "${!1#helio://}" --session-timeout 10s "${flags[@]}" >>"$1.log" 2>&1 &
-    nodes[$1]=$!
-    await 60 heliofs admin list token "${!1}" >/dev/null
+    local id
+    for id in $(ids "$1"); do launch "$1" "$id" "${2-}"; done
+    await 120 responds "$1"
 }
 
 stop() {
-    kill -9 "${nodes[$1]}" || return
-    wait "${nodes[$1]}" || true
-} 2>/dev/null
+    local id
+    for id in $(ids "$1"); do
+        [[ -z ${nodes[$1$id]-} ]] || end "${nodes[$1$id]}"
+        nodes[$1$id]=
+    done
+}
 
-# SITE SOURCE: restarts the node with one more source.
+# SITE SOURCE: restarts the cluster with one more source.
 add_source() {
     local flags
     flags=$(<"$1/flags")
-    [[ $flags == *"${!2}"* ]] || echo "$flags --mirror-of ${!2}" >"$1/flags"
+    [[ "$flags " == *"${!2} "* ]] || echo "$flags --mirror-of ${!2}" >"$1/flags"
     stop "$1" && start "$1"
+}
+
+# SITE ROLE: prints the ID of the leader or of a follower.
+node_with_role() { heliofs raft status "${!1}" 2>/dev/null | awk -v role="$2" '$3 == role && !found { found = 1; print $1 } END { exit !found }'; }
+
+# SITE ROLE
+stop_node() {
+    local id
+    id=$(await 60 node_with_role "$1" "$2") || return
+    end "${nodes[$1$id]}"
+    stopped[$1]=$id
+    nodes[$1$id]=
+}
+
+# SITE [bare]
+boot_node() { launch "$1" "${stopped[$1]}" "${2-}"; }
+
+# SITE ROLE: copies the disk of a running node, as a hypervisor does.
+save_node() {
+    local id
+    id=$(await 60 node_with_role "$1" "$2") || return
+    imaged[$1]=$id
+    rm -rf "$1.image"
+    kill -STOP "${nodes[$1$id]}" && await 60 is_frozen "${nodes[$1$id]}" && cp -a "$1/$id" "$1.image" && kill -CONT "${nodes[$1$id]}"
+}
+is_frozen() { ! grep -h '^State:' "/proc/$1/task/"*/status | grep -qv stopped; }
+
+restore_node() {
+    local id=${imaged[$1]}
+    end "${nodes[$1$id]}"
+    rm -r "${1:?}/$id" && cp -a "$1.image" "$1/$id" && launch "$1" "$id"
 }
 
 # SITE ID: gives the cluster a second voter for a while.
@@ -60,11 +142,20 @@ add_node() {
 }
 
 remove_node() {
-    await 60 heliofs raft transfer "${!1}" 1 && await 60 heliofs raft remove "${!1}" "$2" && stop second && rm -r second
+    await 60 heliofs raft transfer "${!1}" 1 && await 60 heliofs raft remove "${!1}" "$2" && end "${nodes[second]}" && rm -r second
 }
 
 # SITE: an operator who reads the objection, and insists.
-raft_recover() { heliofs raft recover --from-node "$1/data" || heliofs raft recover --from-node "$1/data" --force; }
+raft_recover() { heliofs raft recover --from-node "$1/1" || heliofs raft recover --from-node "$1/1" --force; }
+
+# MIRROR SOURCE: removes a mirror and its slot, as the guide says.
+retire() {
+    local slot
+    slot=$(heliofs mirror status "${!1}/vol" --json | sed -n 's/^ *"slot": "\(.*\)",$/\1/p')
+    heliofs destroy "${!1}/vol" --yes || return
+    # A mirror that never reached this source has no slot there.
+    heliofs mirror delete "${!2}" vol "$slot" || true
+}
 
 start_fence_store() {
     python3 -I "$LAB/fence_store.py" 7009 fence.down 2>fence.log &
@@ -78,15 +169,16 @@ unhide() { rm -rf "$1" && mv -T "$1.hidden" "$1"; }
 
 ## Files
 
-# ARGUMENT…: mounts at mnt. Each visit has a new mount, so that no cache can hide a loss.
+# DIRECTORY CACHE-SIZE ARGUMENT…: mounts. The next mount at this directory has the same disk cache.
 attach() {
     local deadline=$((SECONDS + 60))
-    "$HELIOFS" mount "$@" "$PWD/mnt" --no-keeper --cache-size 0 --cache-dir "$PWD/cache" --io-timeout 3s >mount.log 2>&1 &
-    client=$!
-    until [[ $(</proc/mounts) == *"/${PWD##*/}/mnt fuse"* ]]; do
-        if [[ ! -d /proc/$client ]] || ((SECONDS > deadline)); then
-            abandon
-            tail -3 mount.log
+    mkdir -p "$1"
+    "$HELIOFS" mount "${@:3}" "$PWD/$1" --no-keeper --cache-size "$2" --cache-dir "$PWD/$1.cache" --free-space-ratio 0 --io-timeout 3s >"$1.log" 2>&1 &
+    mounts[$1]=$!
+    until [[ $(</proc/mounts) == *"/${PWD##*/}/$1 fuse"* ]]; do
+        if [[ ! -d /proc/${mounts[$1]} ]] || ((SECONDS > deadline)); then
+            abandon "$1"
+            tail -3 "$1.log"
             return 1
         fi
         sleep 0.05
@@ -94,68 +186,99 @@ attach() {
 }
 
 detach() {
-    timeout -s KILL 20 "$HELIOFS" umount mnt --timeout 5s >>mount.log 2>&1
-    abandon
+    timeout -s KILL 20 "$HELIOFS" umount "$1" --timeout 5s >>"$1.log" 2>&1
+    abandon "$1"
 }
 
 abandon() {
-    kill -9 "$client"
-    wait "$client"
-    umount --lazy --no-canonicalize "$PWD/mnt"
-    cat mount.log >>mounts.log
-    rm -rf cache
+    kill -9 "${mounts[$1]}"
+    # A killed mount may wait in the kernel for one of its own requests, until that is aborted.
+    umount --force --lazy --no-canonicalize "$PWD/$1"
+    wait "${mounts[$1]}"
+    cat "$1.log" >>mounts.log
 } 2>/dev/null
 
-# FUNCTION ARGUMENT…: gives up on a mount that does not respond.
-limited() { timeout -s KILL 30 bash -c '"$@"' - "$@"; }
+# DIRECTORY FUNCTION ARGUMENT…: gives up on a mount that does not respond.
+limited() { MOUNT=$1 timeout -s KILL 30 bash -c '"$@"' - "${@:2}"; }
 
 # VERSION: even versions are uploaded at once. Odd ones commit inline, and half of those stay there.
-content() { seq "$1" $(($1 + ($1 % 4 == 3 ? 100 : $1 % 2 ? 15000 : 25000))); }
-store() { content "$2" | dd of="mnt/new-$1" bs=1M iflag=fullblock status=none && mv "mnt/new-$1" "mnt/$1" && commit_deferred; }
-erase() { rm -f "mnt/$1" && commit_deferred; }
+# Versions of one kind have the same size, so that only their bytes tell their objects apart.
+content() { seq $((1000000 + $1)) $((1000000 + $1 + ($1 % 4 == 3 ? 50 : $1 % 2 ? 10000 : 17500))); }
+# NAME VERSION: the modification time says which version the metadata refers to.
+store() {
+    local new=$MOUNT/new-$1-$2
+    content "$2" | dd of="$new" bs=1M iflag=fullblock status=none && touch -d "@$2" "$new" && mv "$new" "$MOUNT/$1" && commit_deferred
+}
+erase() { rm -f "$MOUNT/$1" && commit_deferred; }
 # Releases without the option --deferred defer by default.
 [[ $("$HELIOFS" mount --help) == *--deferred* ]] || export DEFERS=1
-commit_deferred() { [[ -z ${DEFERS-} ]] || sync mnt; }
+commit_deferred() { [[ -z ${DEFERS-} ]] || sync "$MOUNT"; }
 
-# Prints a line such as `files: f1=4 f2=damaged`, after comparing every byte.
+# Prints a line such as `files: f1=4 f2=damaged`, after comparing every byte. The probe, which each
+# visit replaces, appears only if it is damaged.
 list() {
     local names name version found=
-    names=$(ls mnt) || return
+    names=$(ls "$MOUNT") || return
     for name in $names; do
-        [[ $name == f* ]] || continue
-        if cat "mnt/$name" >copy; then
-            { read -r version <copy && [[ $version =~ ^[0-9]+$ ]] && content "$version" | cmp -s - copy; } || version=damaged
+        [[ $name == f* || $name == probe ]] || continue
+        if { version=$(stat -c %Y -) && cat >"copy$$"; } <"$MOUNT/$name"; then
+            content "$version" | cmp -s - "copy$$" || version=damaged
         else
             version=unreadable
         fi
-        found+=" $name=$version"
+        [[ $name == probe && $version != damaged ]] || found+=" $name=$version"
     done
+    rm -f "copy$$"
     echo "files:$found"
 }
 export -f content store erase commit_deferred list
 
 # SITE store NAME VERSION, or SITE erase NAME: changes a file and commits it.
 change() {
-    attach "${!1}/vol" || return
-    limited "${@:2}"
+    attach mnt 0 "${!1}/vol" || return
+    limited mnt "${@:2}"
     local status=$?
-    detach
+    detach mnt
     return "$status"
 }
 
-# SITE: lists the files, and prints `writable` if the cluster acknowledges a committed write.
-visit() {
-    attach "${!1}/vol" || return
-    limited list
-    limited store probe 0 && echo writable
-    detach
+# DIRECTORY: prints `writable` if the mount acknowledges a committed write.
+probe() {
+    probes=$((probes + 2))
+    limited "$1" store probe "$probes" && echo writable
 }
+use() {
+    limited "$1" list
+    probe "$1"
+}
+
+# DIRECTORY CACHE-SIZE SITE: lists the files in a new mount. Reading at a mirror also fills its
+# replica bucket, so a site that is meant to have a backlog is read with a read-only token.
+browse() {
+    local flags=()
+    [[ ! -f $3/reader ]] || flags=(--token-file "$3/reader" --read-only)
+    attach "$1" "$2" "${!3}/vol" "${flags[@]}" || return
+    limited "$1" list
+    detach "$1"
+}
+
+# SITE: lists the files and probes without a cache, so that nothing can hide a loss.
+visit() {
+    [[ ! -f $1/reader ]] || browse mnt 0 "$1" || return
+    attach mnt 0 "${!1}/vol" || return
+    [[ -f $1/reader ]] || limited mnt list
+    probe mnt
+    detach mnt
+}
+
+# SITE: lists the files with the disk cache that all earlier calls have filled, at whichever site.
+revisit() { browse cached 1G "$1"; }
 
 # MOMENT META/vol, or MOMENT BUCKET vol: lists the files of a moment of the backup.
 past() {
-    attach --at "$@" || return
-    limited list
-    detach
+    attach mnt 0 --at "$@" || return
+    limited mnt list
+    detach mnt
 }
 
 ## Waiting for replication
@@ -170,9 +293,15 @@ has_recovery_point() {
     [[ $report =~ $pattern && ${BASH_REMATCH[1]} > $2 ]] || { grep -E '"(state|problem)"' <<<"$report"; return 1; }
 }
 
-# MIRROR SOURCE
-caught_up() { await 5 heliofs mirror wait "${!1}/vol" "$(heliofs mirror token "${!2}/vol")" --timeout 5s; }
+# MIRROR SOURCE [--data]
+caught_up() { heliofs mirror wait "${!1}/vol" "$(heliofs mirror token "${!2}/vol")" --timeout 3s "${@:3}"; }
 fill_replica() { timeout -k 2 20 "$HELIOFS" mirror worker "${!1}/vol" --once; }
+
+# SITE: ends the backlog of a slow replica.
+unthrottle() {
+    rm -f "$1/reader"
+    heliofs mirror bucket "${!1}/vol" --copy-limit 0
+}
 
 # VOLUME SOURCE MIRROR: whether a new file of another volume than `vol` can be read at its mirror.
 replicates() {
@@ -192,7 +321,23 @@ prints() {
 }
 writable() { prints writable visit "$1"; }
 readable() { prints 'files:( f[0-9]+=[0-9]+)*' visit "$1"; }
+# COMMAND…
+undamaged() { ! prints 'files:.*=damaged.*' "$@"; }
 accepts() { heliofs admin list token "${!1}" --token-file "$2" >/dev/null; }
+
+# SITE SECONDS: whether the mirror reports at least this lag, or an unknown one.
+lags() {
+    heliofs mirror status "${!1}/vol" --json |
+        awk -v least="$2" '/"lag_known": false/ || /"lag_ms"/ && $2 + 0 >= least * 1000 { found = 1 } END { exit !found }'
+}
+
+# SITE: whether all nodes apply what the leader has applied by now.
+level() {
+    local goal
+    goal=$(heliofs raft status "${!1}" 2>/dev/null | awk '$3 == "leader" { print $6 }')
+    [[ $goal =~ ^[0-9]+$ ]] && await 3 have_applied "$1" "$goal"
+}
+have_applied() { heliofs raft status "${!1}" 2>/dev/null | awk -v goal="$2" '{ print } $1 ~ /^[123]$/ && $6 + 0 >= goal { count++ } END { exit count != 3 }'; }
 
 # Releases without the field `healthy` count as healthy unless they report a problem in another way.
 healthy() {

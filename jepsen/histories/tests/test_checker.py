@@ -2,59 +2,22 @@
 
 import unittest
 
-from ..checker import HEALTH_DELAY, LINEAGE_DELAY, check
-from ..facts import Observation, Outcome, Visit
-from ..generator import possible
-from ..model import Model
-from ..steps import parse_step
-
-OLD, NEW = {"f1": "2"}, {"f1": "6"}
-COUNTED = "this drops 9 commits that the backup has"
-
-
-def writes(tree, **more):
-    return Visit(tree, writable=True, **more)
-
-
-class History:
-    """It begins with a file and a mark at `a`."""
-
-    def __init__(self, fenced=False):
-        self.model = Model()
-        self.good("format fenced" if fenced else "format unfenced", a=writes({}, fenced=fenced))
-        self.good("write f1", a=writes(OLD, fenced=fenced))
-        self.good("mark m1", a=writes(OLD, fenced=fenced))
-
-    def broken(self, text, ok=True, said="", moments=None, backed_up=True, stuck=(), **visits):
-        step, outcome = parse_step(text), Outcome(ok, said)
-        assert step in possible(self.model), step
-        seen = Observation(visits, moments or {}, backed_up, stuck)
-        self.model.apply(step, outcome)
-        self.violations = check(self.model, step, outcome, seen)
-        self.model.learn(seen)
-        return [it.rule for it in self.violations]
-
-    def good(self, text, **seen):
-        assert not self.broken(text, **seen), self.violations
-        return self
+from ..checker import HEALTH_DELAY, LINEAGE_DELAY
+from ..facts import Visit
+from .history import (
+    COUNTED,
+    NEW,
+    OLD,
+    History,
+    lagging_mirror,
+    mirrored,
+    old_disk,
+    writes,
+)
 
 
 def recovered():
     return History().good("stop a").good("recover b latest plain", b=writes(OLD))
-
-
-def mirrored():
-    return History().good("mirror b replica", a=writes(OLD), b=Visit(OLD))
-
-
-def lagging_mirror():
-    history = mirrored().good("stop b", a=writes(OLD)).good("write f1", a=writes(NEW))
-    return history.good("stop a").good("boot b", b=Visit(OLD))
-
-
-def old_disk():
-    history = History().good("save-disk a member", a=writes(OLD)).good("revoke", a=writes(OLD))
-    return history.good("write f1", a=writes(NEW))
 
 
 class OneWriter(unittest.TestCase):
@@ -79,15 +42,12 @@ class OneWriter(unittest.TestCase):
 
 class Files(unittest.TestCase):
     def test_a_missing_damaged_stale_or_extra_file_is_a_violation(self):
-        for tree in (
-            None,
-            {},
-            {"f1": "damaged"},
-            {"f1": "unreadable"},
-            {"f1": "1"},
-            {**OLD, "f2": "2"},
-        ):
+        for tree in (None, {}, {"f1": "unreadable"}):
             self.assertEqual(History().broken("gc a plain", a=writes(tree)), ["files"], tree)
+        for tree in ({"f1": "damaged"}, {"f1": "1"}, {**OLD, "f2": "2"}):
+            broken = History().broken("gc a plain", a=writes(tree))
+            self.assertEqual(broken, ["files", "bytes"], tree)
+        self.assertEqual(old_disk().broken("gc a plain", a=writes(OLD)), ["files"])
 
     def test_wrong_bytes_have_no_grace_period(self):
         history = History()
@@ -156,6 +116,81 @@ class MarksAndTokens(unittest.TestCase):
         visit = Visit(OLD, accepted_tokens=frozenset({"token1"}))
         self.assertEqual(old_disk().broken("roll-disk-back a", a=visit), ["tokens"])
 
+    def test_a_recovery_brings_the_tokens_back(self):
+        history = History().good("wipe a")
+        visit = Visit(OLD, writable=True)
+        self.assertEqual(history.broken("recover a latest plain", a=visit), ["tokens"])
+
+
+class Bytes(unittest.TestCase):
+    def test_a_mirror_may_be_behind_or_fail_but_never_gives_other_bytes(self):
+        for tree, rules in (({}, []), ({"f1": "unreadable"}, []), ({"f1": "damaged"}, ["bytes"])):
+            self.assertEqual(mirrored().broken("stop a", b=Visit(tree)), rules)
+
+    def test_a_disk_cache_never_gives_other_bytes(self):
+        cached = {"a": {**OLD, "probe": "damaged"}}
+        self.assertEqual(History().broken("gc a plain", a=writes(OLD), cached=cached), ["bytes"])
+
+    def test_a_mount_never_gives_another_file_even_in_an_outage(self):
+        history = History().good("attach a", a=writes(OLD))
+        clients = {"a": Visit({"f2": "2"})}
+        self.assertEqual(history.broken("outage bucket", clients=clients), ["bytes"])
+
+
+class Clients(unittest.TestCase):
+    def test_a_mount_that_names_the_owner_follows_it(self):
+        for client, rules in (
+            (writes(OLD), []),
+            (Visit(OLD), ["clients"]),
+            (writes({}), ["clients"]),
+        ):
+            history = mirrored().good("attach all", a=writes(OLD))
+            broken = history.broken("promote b", b=writes(OLD), clients={"all": client})
+            self.assertEqual(broken, rules)
+
+    def test_a_mount_that_names_only_the_former_source_may_stay_behind(self):
+        history = mirrored().good("attach a", a=writes(OLD))
+        history.good("promote b", b=writes(OLD), clients={"a": Visit(OLD)})
+
+
+class Rebuilding(unittest.TestCase):
+    def lost_primary(self):
+        history = History().good("mirror b replica", a=writes(OLD, bucket="bucket1"), b=Visit(OLD))
+        history.good("wipe a").good("force b sure", b=writes(OLD, bucket="bucket4"))
+        history.model.bucket = "bucket4"
+        return history
+
+    def test_a_region_adopts_its_former_bucket_without_force(self):
+        self.lost_primary().good("mirror a former", b=writes(OLD))
+        for outcome in ({"ok": False}, {"said": "following the hint"}):
+            broken = self.lost_primary().broken("mirror a former", b=writes(OLD), **outcome)
+            self.assertEqual(broken, ["adoption"])
+
+    def test_a_hint_never_costs_a_file(self):
+        visit = writes({"f1": "unreadable"})
+        broken = self.lost_primary().broken("mirror a former", said="following the hint", b=visit)
+        self.assertEqual(broken, ["hints", "adoption"])
+
+
+class WithoutBackup(unittest.TestCase):
+    def replaced(self):
+        history = History(backup=False).good("write f2", a=writes({**OLD, "f2": "4"}))
+        history.good("save-disk a alone", a=writes({**OLD, "f2": "4"}))
+        return history.good("write f1", a=writes({**NEW, "f2": "4"}))
+
+    def test_an_old_disk_shows_its_own_files_and_may_lack_those_that_were_replaced(self):
+        for version in ("2", "unreadable"):
+            visit = writes({"f1": version, "f2": "4"})
+            self.replaced().good("roll-disk-back a", a=visit).good("heal", a=visit)
+
+    def test_an_old_disk_excuses_nothing_else(self):
+        for tree in ({**OLD, "f2": "unreadable"}, OLD, {"f1": "damaged", "f2": "4"}):
+            self.assertIn("files", self.replaced().broken("roll-disk-back a", a=writes(tree)))
+
+    def test_a_current_file_is_never_excused(self):
+        visit = writes({"f1": "unreadable", "f2": "4"})
+        self.assertEqual(self.replaced().broken("gc a plain", a=visit), ["files"])
+
 
 class Reports(unittest.TestCase):
     def test_a_healthy_source_can_be_read_and_written(self):
@@ -164,10 +199,6 @@ class Reports(unittest.TestCase):
             history = History()
             self.assertEqual(history.broken("outage bucket", a=visit), ["health"])
             self.assertEqual(history.violations[0].grace, HEALTH_DELAY)
-
-    def test_a_healthy_mirror_only_has_to_be_readable(self):
-        mirrored().good("stop a", b=Visit(OLD, healthy=True))
-        self.assertEqual(mirrored().broken("stop a", b=Visit(None, healthy=True)), ["health"])
 
     def test_the_fence_store_does_not_vanish_silently(self):
         history = History(fenced=True).good("stop a")
@@ -186,6 +217,6 @@ class Reports(unittest.TestCase):
 class MutualMirrors(unittest.TestCase):
     def test_a_promotion_must_not_stop_the_mirror_in_the_other_direction(self):
         history = History().good("mirror b shared mutual", a=writes(OLD), b=Visit(OLD))
-        broken = history.broken("promote b", a=Visit(OLD), b=writes(OLD), stuck=("own4",))
+        broken = history.broken("promote b", a=Visit(OLD), b=writes(OLD), unreplicated=("own4",))
         self.assertEqual(broken, ["mutual"])
         self.assertEqual(history.good("wipe a", b=writes(OLD)).model.mutual, {})

@@ -7,16 +7,18 @@ from ..facts import Outcome
 from ..model import Model
 from ..runner import drawn, replayed
 from ..shrinker import shrink
-from ..steps import GRAMMAR, parse, show
+from ..steps import GRAMMAR, OPTIONS, parse, show
 
 
 def imagine(source, can_recover_in_place=True):
     """The steps that run if every command succeeds."""
     model, steps = Model(can_recover_in_place), []
     for step in source(model):
-        assert shell.commands(model, step)
+        assert shell.commands(model, step) or step.kind == "heal"
         model.apply(step, Outcome(True))
         steps.append(step)
+        for name, site in model.sites.items():
+            site.region.bucket = f"bucket-{name}" if site.exists else site.region.bucket
     return steps
 
 
@@ -31,6 +33,16 @@ class Search(unittest.TestCase):
         for in_place, missing in ((True, set()), (False, {"recover-in-place"})):
             kinds = {step.kind for seed in range(50) for step in imagine(drawn(seed, 20), in_place)}
             self.assertEqual(set(GRAMMAR) - kinds, missing)
+
+    def test_most_histories_have_a_mirror_fail_over_and_end_with_healing(self):
+        histories = [imagine(drawn(seed, 20)) for seed in range(100)]
+        kinds = [[step.kind for step in steps] for steps in histories]
+        self.assertGreater(sum(it[1] == "mirror" for it in kinds), 80)
+        self.assertGreater(sum("promote" in it or "force" in it for it in kinds), 80)
+        self.assertGreater(sum("heal" in it[-2:] for it in kinds), 90)
+        for word in ("promote", "force", "rejoin", "retire", "roll-disk-back", *OPTIONS):
+            having = [any(word in str(step).split() for step in steps) for steps in histories]
+            self.assertGreater(sum(having), 15, word)
 
     def test_shrinking_keeps_only_what_the_failure_needs(self):
         def fails(steps):

@@ -1,64 +1,34 @@
-"""Compares an observation with the model. It does no I/O."""
+"""The rules about the volume's one history: who writes it, and what it and its backup contain."""
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 
-from . import shell
-from .facts import UNREADABLE, Observation, Outcome, Tree, show_tree
-from .model import COUNTED_LOSS, Model, Role
-from .steps import Step
+from .. import shell
+from ..facts import UNREADABLE, Observation, Outcome, Tree, is_readable, show_tree
+from ..model import COUNTED_LOSS, Model, Role
+from ..steps import Step
+from .violation import LINEAGE_DELAY, PATIENCE, Violation
 
-RULES = (
-    "one-writer",
-    "files",
-    "marks",
-    "tokens",
-    "health",
-    "fence",
-    "loss-count",
-    "progress",
-    "mutual",
-)
-
-# The documented seconds until a leader notices that it is behind or succeeded, and until `status`
-# notices a problem.
-LINEAGE_DELAY = 15
-HEALTH_DELAY = 60
-# How long something that must work may fail, for example while a lease runs out.
-PATIENCE = 45
+# What the lab prints when it repeats a command with the flag that its hint suggests.
+FOLLOWED_HINT = "following the hint"
 
 
-@dataclass(frozen=True)
-class Violation:
-    rule: str
-    message: str
-    # A command of the lab that fails for as long as the violation lasts.
-    assertion: str
-    # It is a failure if an observation that begins this many seconds after the step still has it.
-    grace: int = 0
-
-
-def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> list[Violation]:
-    """The model has applied the step, and has not learned from the observation yet."""
+def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> Iterator[Violation]:
+    yield from _mutual(model, seen)
     if model.destroyed:
-        return [
-            Violation(
-                "one-writer", f"{it} writes a destroyed volume", f"! writable {it}", LINEAGE_DELAY
-            )
-            for it in seen.writers
-            if not model.sites[it].uninformed
-        ] + list(_mutual(model, seen))
-    return [
-        *_one_writer(model, seen),
-        *_files(model, seen),
-        *_moments(model, seen),
-        *_tokens(model, step, seen),
-        *_health(model, seen),
-        *_announcements(model, step, outcome, seen),
-        *_progress(model, step, outcome, seen),
-        *_mutual(model, seen),
-    ]
+        for name in seen.writers:
+            if not model.sites[name].uninformed:
+                message = f"{name} writes a destroyed volume"
+                yield Violation("one-writer", message, f"! writable {name}", LINEAGE_DELAY)
+        return
+    yield from _one_writer(model, seen)
+    yield from _files(model, outcome, seen)
+    yield from _bytes(model, seen)
+    yield from _clients(model, seen)
+    yield from _moments(model, seen)
+    yield from _tokens(model, step, outcome, seen)
+    yield from _announcements(model, step, outcome, seen)
+    yield from _progress(model, step, outcome, seen)
 
 
 def _mutual(model: Model, seen: Observation) -> Iterator[Violation]:
@@ -79,20 +49,50 @@ def _one_writer(model: Model, seen: Observation) -> Iterator[Violation]:
                 yield Violation("one-writer", message, f"! writable {name}", LINEAGE_DELAY)
 
 
-def _files(model: Model, seen: Observation) -> Iterator[Violation]:
+def _files(model: Model, outcome: Outcome, seen: Observation) -> Iterator[Violation]:
     if model.bucket_is_down:
         return
     for name, visit in seen.visits.items():
         site = model.sites[name]
         if name == model.owner:
             if visit.tree is not None or not model.outage:
-                yield from _compare("files", name, visit.tree, model.allowed, f"visit {name}")
+                rule = "hints" if FOLLOWED_HINT in outcome.output else "files"
+                yield from _compare(rule, name, visit.tree, model.allowed, f"visit {name}")
         elif name in model.drills:
             yield from _compare("files", name, visit.tree, model.drills[name], f"visit {name}")
         elif visit.writable and not (model.owner or site.uninformed or visit.tree in model.allowed):
             message = f"{name} acknowledges writes, and {_difference(visit.tree, model.allowed)}"
             assertion = f"! writable {name} || {shell.shows(model.allowed, f'visit {name}')}"
             yield Violation("files", message, assertion, LINEAGE_DELAY)
+
+
+def _bytes(model: Model, seen: Observation) -> Iterator[Violation]:
+    """This holds at any site, however far behind it is, and during any outage."""
+    reads = {f"visit {name}": it.tree for name, it in seen.visits.items()}
+    reads |= {f"revisit {name}": tree for name, tree in seen.cached.items()}
+    reads |= {shell.use(name): it.tree for name, it in seen.clients.items()}
+    for command, tree in reads.items():
+        for file, version in (tree or {}).items():
+            if version != UNREADABLE and (file, version) not in model.written:
+                message = f"`{command}` read other bytes than those of {file}, without an error"
+                shown = f"! prints 'files:.* {file}={version}( .*)?' {command}"
+                yield Violation("bytes", message, shown)
+
+
+def _clients(model: Model, seen: Observation) -> Iterator[Violation]:
+    owner = model.running_owner
+    if model.outage or owner not in seen.writers:
+        return
+    for name, client in seen.clients.items():
+        sites, command = model.clients[name], shell.use(name)
+        if owner not in sites or any(model.sites[it].uninformed for it in sites):
+            continue
+        if client.tree not in model.allowed:
+            message = f"the mount of {name} {_difference(client.tree, model.allowed)}"
+            yield Violation("clients", message, shell.shows(model.allowed, command), PATIENCE)
+        elif not client.writable:
+            message = f"the mount of {name} rejects writes, although it names the owner {owner}"
+            yield Violation("clients", message, f"prints writable {command}", PATIENCE)
 
 
 def _moments(model: Model, seen: Observation) -> Iterator[Violation]:
@@ -102,27 +102,16 @@ def _moments(model: Model, seen: Observation) -> Iterator[Violation]:
         yield from _compare(rule, f"the backup at {moment}", tree, model.trees_at(moment), command)
 
 
-def _tokens(model: Model, step: Step, seen: Observation) -> Iterator[Violation]:
+def _tokens(model: Model, step: Step, outcome: Outcome, seen: Observation) -> Iterator[Violation]:
     grace = LINEAGE_DELAY if step.kind == "roll-disk-back" else 0
     for name, visit in seen.visits.items():
         for token in sorted(visit.accepted_tokens & model.sites[name].disk.revoked):
             message = f"{name} accepts the revoked {token}"
             yield Violation("tokens", message, f"! accepts {name} {token}", grace)
-
-
-def _health(model: Model, seen: Observation) -> Iterator[Violation]:
-    for name, visit in seen.visits.items():
-        if not _is_readable(visit.tree):
-            lacking = "readable"
-        elif model.sites[name].disk.role is Role.SOURCE and not visit.writable:
-            lacking = "writable"
-        else:
-            continue
-        if visit.healthy:
-            message = f"{name} reports no problem, but is not {lacking}"
-            yield Violation(
-                "health", message, f"! healthy {name} || {lacking} {name}", HEALTH_DELAY
-            )
+        if outcome.ok and step.kind == "recover" and step.arguments[:2] == (name, "latest"):
+            for token in sorted(set(model.sites[name].disk.tokens) - visit.accepted_tokens):
+                message = f"{name} was recovered without {token}"
+                yield Violation("tokens", message, f"accepts {name} {token}", LINEAGE_DELAY)
 
 
 def _announcements(
@@ -131,10 +120,12 @@ def _announcements(
     if not model.owner or model.owner not in seen.visits:
         return
     visit = seen.visits[model.owner]
-    if model.fenced and not visit.fenced and "fence store" not in outcome.output:
+    if model.fenced and visit.responds and not visit.fenced and "fence store" not in outcome.output:
         kept = f"""prints '.*"fence_store": [^n].*' heliofs config ${model.owner}/vol --json"""
         message = f"`{step}` removed the fence store without saying so"
         yield Violation("fence", message, f"grep 'fence store' said || {kept}")
+    if not model.has_backup:
+        return
     took_over = outcome.ok and step.kind in ("force", "recover", "recover-in-place")
     dropped = visit.tree in model.trees and visit.tree not in model.trees[model.backup.disk.shown :]
     told = COUNTED_LOSS
@@ -159,6 +150,11 @@ def _progress(model: Model, step: Step, outcome: Outcome, seen: Observation) -> 
             yield Violation(
                 "progress", f"the backup of {owner} has stopped", f"backed_up {owner}", PATIENCE
             )
+    if "former" in step.arguments and (not outcome.ok or FOLLOWED_HINT in outcome.output):
+        message = f"`{step}` did not adopt the volume's own bucket: {outcome.reason}"
+        yield Violation(
+            "adoption", message, f"((step_status == 0)) && ! grep '{FOLLOWED_HINT}' said"
+        )
     if not outcome.ok and _must_succeed(model, step):
         yield Violation(
             "progress", f"`{step}` failed: {outcome.output.strip()}", "((step_status == 0))"
@@ -186,14 +182,10 @@ def _compare(
 ) -> Iterator[Violation]:
     if tree not in allowed:
         # An error may pass, but the wrong files are never acceptable.
-        grace = 0 if _is_readable(tree) else PATIENCE
+        grace = 0 if is_readable(tree) else PATIENCE
         yield Violation(
             rule, f"{what} {_difference(tree, allowed)}", shell.shows(allowed, command), grace
         )
-
-
-def _is_readable(tree: Tree | None) -> bool:
-    return tree is not None and UNREADABLE not in tree.values()
 
 
 def _difference(tree: Tree | None, allowed: Sequence[Tree]) -> str:
