@@ -280,7 +280,7 @@ pub(crate) fn catch_up(options: &CatchUp) -> anyhow::Result<()> {
         };
         source.change_slot(slot(true)).await?;
         wait(pair, &mirror, "the pause", |status| {
-            status.doing == "paused"
+            status.doing() == heliofs_proto::mirror::Doing::Paused
         })
         .await?;
         let fill = Commits::start(&pair.source, 1_000_000, &format!("{}-fill", pair.label)).await?;

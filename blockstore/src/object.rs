@@ -28,6 +28,7 @@ mod link;
 mod listing;
 pub mod marker;
 pub mod plain;
+mod qualify;
 mod rate;
 pub mod register;
 mod requests;

@@ -14,6 +14,7 @@ mod link;
 mod mutual;
 mod overwriting;
 mod promote;
+mod rebuilt;
 mod regions;
 mod rejoin;
 mod reload;

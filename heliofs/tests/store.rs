@@ -15,6 +15,7 @@ mod habits;
 mod minimal_container;
 mod permissions;
 mod privacy;
+mod probe;
 mod put_settings;
 mod reclaim;
 mod s3;

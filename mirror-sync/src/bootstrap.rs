@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
 use meta_client::Cluster;
 use meta_core::keys::Tag;
@@ -13,7 +14,7 @@ use prost::Message;
 
 use crate::follow::{Failed, Follower};
 use crate::target::Answered;
-use crate::wanted::{id_conflict, origin};
+use crate::wanted::id_conflict;
 
 /// Bytes of one part: an entry of the log that takes some milliseconds to be applied.
 const PART_BYTES: usize = 256 << 10;
@@ -112,7 +113,7 @@ impl Follower {
         let ids = upstream.sources.lock_ids().await;
         self.expect_room_for(&record)?;
         let first_storage = record.storage.clone().filter(|_| self.found().is_none());
-        let description = self.begin(record, position, source_cluster);
+        let description = self.begin(record.clone(), position, source_cluster);
         let begun = Op::MirrorLoadBegin(description.clone());
         let load = match self.target.propose(local(begun)).await? {
             Answered::Load(load) => load,
@@ -136,9 +137,9 @@ impl Follower {
                 .set_baseline(volume, Some(storage))
                 .await?;
         }
-        upstream.exchange(&self.link(), volume).await?;
+        upstream.exchange(&self.link(), &record).await?;
         self.says.loaded_records = 0;
-        self.say("loading", format!("from {}: {why}", copy.peer()));
+        self.say(Doing::Loading, format!("from {}: {why}", copy.peer()));
         self.says.load_reason = why;
         let before = self.says.load_bytes;
         let mut part = v1::MirrorLoad {
@@ -202,7 +203,7 @@ impl Follower {
         let is_renamed = |it: &v1::Volume| {
             let mirror = it.mirror.as_ref();
             mirror.is_some_and(|it| !it.drill && it.volume == self.names.source)
-                && origin(it) == origin(theirs)
+                && it.origin() == theirs.origin()
                 && self.upstream.sources.current(&it.name).is_none()
         };
         let mut volumes = self.target.volumes().into_iter();

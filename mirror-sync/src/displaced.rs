@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use blockstore::{Bucket, StoreError, StoreOptions};
 use futures::future::try_join_all;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1;
 
 use crate::copy::{Buckets, copy_one};
@@ -86,7 +87,7 @@ impl Follower {
             if since.elapsed() >= patience {
                 return Err(Failed::Waiting(detail));
             }
-            self.say("waiting", detail);
+            self.say(Doing::Waiting, detail);
             tokio::time::sleep(PAUSE).await;
         }
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::{BoxFuture, OptionFuture};
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
+use heliofs_proto::mirror::{Doing, lag_estimate};
 use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
 use meta_client::changelog::Traffic;
 use meta_client::{Cluster, ClusterError, ClusterOptions, Token};
@@ -182,7 +183,7 @@ impl Follower {
     async fn take_turns(mut self) {
         let mut must_load = None;
         // The last trouble that was logged.
-        let mut told: Option<(&'static str, String, Instant)> = None;
+        let mut told: Option<(Doing, String, Instant)> = None;
         loop {
             let failed = match self.turn(must_load).await {
                 Err(failed) => failed,
@@ -191,17 +192,17 @@ impl Follower {
             must_load = None;
             let (doing, why, rest) = match failed {
                 Failed::Deposed => return,
-                Failed::Retry(why) => ("retrying", why, RETRY),
+                Failed::Retry(why) => (Doing::Retrying, why, RETRY),
                 Failed::Load(why) => {
                     must_load = Some(why.clone());
-                    ("loading", why, RETRY)
+                    (Doing::Loading, why, RETRY)
                 }
-                Failed::Waiting(why) => ("waiting", why, LOOK_AGAIN),
-                Failed::Upgrade(why) => ("upgrade", why, LOOK_AGAIN),
-                Failed::Refused(why) => ("refused", why, LOOK_AGAIN),
+                Failed::Waiting(why) => (Doing::Waiting, why, LOOK_AGAIN),
+                Failed::Upgrade(why) => (Doing::Upgrade, why, LOOK_AGAIN),
+                Failed::Refused(why) => (Doing::Refused, why, LOOK_AGAIN),
                 Failed::Diverges(why) => {
                     self.stop(&why).await;
-                    ("stopped", why, LOOK_AGAIN)
+                    (Doing::Stopped, why, LOOK_AGAIN)
                 }
             };
             // What stays as it is is tried again every second or two.
@@ -259,7 +260,7 @@ impl Follower {
         self.expect_wanted()?;
         if let Some(local) = self.found().filter(|_| self.says.volume == 0) {
             self.says.volume = local.id;
-            self.say("starting", "connecting to the source");
+            self.say(Doing::Starting, "connecting to the source");
         }
         self.choose_source().await?;
         let local = self.found();
@@ -275,8 +276,6 @@ impl Follower {
                 )));
             }
             if mirror.state() == MirrorState::Stopped && !mirror.reload {
-                self.says.doing = "stopped".to_owned();
-                self.says.detail.clone_from(&mirror.reason);
                 return Err(Failed::Diverges(mirror.reason.clone()));
             }
         }
@@ -488,12 +487,12 @@ impl Follower {
                 plan = Plan::new(volume);
             }
             if !paused && reader.is_none() && under_way.is_none() {
-                let after = self.head(volume)?.0;
+                let (after, time) = self.head(volume)?;
                 before = Traffic {
                     received: self.says.stream_bytes,
                     plain: self.says.stream_plain_bytes,
                 };
-                reader = Some(Reader::start(&self.source, &self.names.source, after));
+                reader = Some(Reader::start(&self.source, &self.names.source, after, time));
             }
             while let Some(frame) = waiting.pop_front() {
                 self.heard(&frame);
@@ -642,7 +641,7 @@ impl Follower {
         let is_heard = silence.is_some_and(|silence| silence <= CUT_OFF);
         let stalled = self.upstream.stalled();
         if let Some(Stalled { doing, why }) =
-            stalled.filter(|it| it.doing != "cut-off" || !is_heard)
+            stalled.filter(|it| it.doing != Doing::CutOff || !is_heard)
         {
             self.say(doing, why);
             return Ok(());
@@ -650,30 +649,30 @@ impl Follower {
         self.log_silence(!paused && silence.is_some_and(|silence| silence > CUT_OFF));
         match (paused, silence) {
             _ if needs_space => self.say(
-                "waiting",
+                Doing::Waiting,
                 "the metadata disks are nearly full; free some space, or run `heliofs mirror \
                  worker` to release the small writes that they keep",
             ),
-            (true, _) => self.say("paused", "by an operator at the source"),
+            (true, _) => self.say(Doing::Paused, "by an operator at the source"),
             (false, Some(silence)) if silence > CUT_OFF => {
                 let why = format!("no contact with the source for {} s", silence.as_secs());
-                self.say("cut-off", why);
+                self.say(Doing::CutOff, why);
             }
             (false, _) if applied < self.kept_from => {
                 self.say(
-                    "catching-up",
+                    Doing::CatchingUp,
                     "applying the changes made while the mirror was not following",
                 );
             }
-            (false, None) => self.say("starting", "no contact with the source yet"),
-            (false, Some(_)) => self.say("following", ""),
+            (false, None) => self.say(Doing::Starting, "no contact with the source yet"),
+            (false, Some(_)) => self.say(Doing::Following, ""),
         }
         Ok(())
     }
 
     /// Logs when the source falls silent, and when it comes back.
     fn log_silence(&self, is_cut_off: bool) {
-        if is_cut_off == (self.says.doing == "cut-off") {
+        if is_cut_off == (self.says.doing() == Doing::CutOff) {
             return;
         }
         let (volume, source) = (&self.names.local, self.source.peers().join(", "));
@@ -705,8 +704,8 @@ impl Follower {
         }
     }
 
-    pub(crate) fn say(&mut self, doing: &str, detail: impl Into<String>) {
-        doing.clone_into(&mut self.says.doing);
+    pub(crate) fn say(&mut self, doing: Doing, detail: impl Into<String>) {
+        doing.name().clone_into(&mut self.says.doing);
         self.says.detail = detail.into();
         self.say_again();
     }
@@ -726,12 +725,14 @@ impl Follower {
         let is_left_behind = self
             .upstream
             .stalled()
-            .is_some_and(|it| it.doing != "cut-off");
+            .is_some_and(|it| it.doing != Doing::CutOff);
         let age = self.lag.age(now).filter(|_| !is_left_behind);
-        let age = age.unwrap_or_else(|| since(time));
+        let age = age.unwrap_or_else(|| lag_estimate(time, clock()));
         self.says.lag_ms = millis(age);
         self.says.contact_ms = self.lag.contact(now).map(millis);
         self.says.source_nodes = self.source.learned();
+        let heard = self.upstream.heard();
+        (self.says.keepers, self.says.lacks_writer) = (heard.keepers, heard.lacks_writer);
         self.target.publish(self.says.clone());
     }
 }
@@ -747,11 +748,9 @@ fn overrun(slot: &v1::MirrorSlot, rest: Duration) -> String {
     )
 }
 
-/// From a time of the source's clock until now by ours.
-fn since(time: UnixNanos) -> Duration {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    let then = Duration::from_nanos(time.0.max(0).unsigned_abs());
-    now.unwrap_or_default().saturating_sub(then)
+fn clock() -> UnixNanos {
+    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    UnixNanos(i64::try_from(since_1970.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// A proposal's end.
@@ -775,13 +774,13 @@ impl Drop for Reader {
 }
 
 impl Reader {
-    fn start(source: &Cluster, volume: &str, after: Position) -> Self {
+    fn start(source: &Cluster, volume: &str, after: Position, time: UnixNanos) -> Self {
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
         let (peer_sender, peer) = watch::channel(String::new());
         let (traffic_sender, traffic) = watch::channel(Traffic::default());
         let stop = CancellationToken::new();
         let stopped = stop.clone();
-        let mut follower = source.follow(volume, after, true);
+        let mut follower = source.follow(volume, after, true).committed_at(time);
         tokio::spawn(async move {
             let read = async {
                 loop {

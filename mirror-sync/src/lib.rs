@@ -5,7 +5,7 @@
 //! - [`follow`]: one volume: slot, load if needed, then entry after entry; [`bootstrap`]: the load; `rejoin`: a source of before
 //!   goes on without one; [`report`]: how far it is, said to the source
 //! - `displaced`: copies the segments that replace inline data before a load ends
-//! - `wanted`: which volumes are mirrored from which source; `sources`: connections to other clusters
+//! - `wanted`: which volumes are mirrored from which source; `configured`: those sources; `sources`: connections to other clusters
 //! - `upstream`: which cluster a mirror follows; `settings`: that cluster's bucket and credentials
 //! - after a promotion: `successor` finds the new source, `switch` moves a mirror there, and `former`
 //!   notifies the old source
@@ -18,6 +18,7 @@
 
 pub mod bootstrap;
 pub mod check;
+mod configured;
 pub mod copy;
 mod displaced;
 pub mod fence;

@@ -10,7 +10,7 @@ use heliofs_proto::v1;
 use meta_client::{Cluster, ClusterError, ClusterOptions, MetaUrl, Token};
 use parking_lot::Mutex;
 
-use crate::supervise::MirrorConfig;
+use crate::configured::{self, Configured};
 
 /// The limit for a question to a cluster that may be gone. It allows for a TLS handshake and a
 /// redirect on an intercontinental link.
@@ -66,37 +66,11 @@ impl Link {
     }
 }
 
-/// A cluster that `--mirror-of` names, with its own token and CA.
-pub(crate) struct Configured {
-    pub(crate) cluster: Cluster,
-    pub(crate) config: MirrorConfig,
-}
-
-impl Configured {
-    fn link(&self, volume: &str) -> Link {
-        Link {
-            url: self.config.url.clone(),
-            volume: volume.to_owned(),
-            cluster: self.cluster.clone(),
-        }
-    }
-
-    fn covers(&self, volume: &str) -> bool {
-        let named = &self.config.volumes;
-        named.is_empty() || named.iter().any(|(there, _)| there == volume)
-    }
-
-    /// Whether one of `peers` is an address that was given for it, or that it advertises.
-    fn is_at(&self, peers: &[String]) -> bool {
-        let mut known = self.cluster.peers().into_iter().chain(self.cluster.first());
-        known.any(|it| peers.contains(&it))
-    }
-}
-
 /// The sources of a node's mirrors. Cheap to clone.
 #[derive(Clone)]
 pub struct Sources {
     shared: Arc<Shared>,
+    configured: Arc<[Configured]>,
     /// The configured source of the volume that this handle is used for. Its token and CA also
     /// apply to its meta stores, and to a successor that is not configured itself.
     home: Option<usize>,
@@ -106,7 +80,8 @@ pub struct Sources {
 type Route = (String, String, Option<PathBuf>);
 
 struct Shared {
-    configured: Vec<Configured>,
+    /// The token by which the nodes of this cluster know each other.
+    own: Token,
     /// How the nodes of this cluster reach each other, and clusters that nothing else applies to.
     options: ClusterOptions,
     find_token: FindToken,
@@ -121,22 +96,57 @@ impl Sources {
         configured: Vec<Configured>,
         options: ClusterOptions,
         find_token: FindToken,
+        own: Token,
     ) -> Self {
         let shared = Arc::new(Shared {
-            configured,
+            own,
             options,
             find_token,
             connections: Mutex::default(),
             current: Mutex::default(),
             loads: tokio::sync::Mutex::default(),
         });
-        let sources = Self { shared, home: None };
+        Self::of_all(shared, configured)
+    }
+
+    fn of_all(shared: Arc<Shared>, configured: Vec<Configured>) -> Self {
+        let sources = Self {
+            shared,
+            configured: configured.into(),
+            home: None,
+        };
         let has_one = !sources.all().is_empty() && !sources.has_several();
         sources.at_home(has_one.then_some(0))
     }
 
+    /// These sources, and the `stored` ones that this node's flags lack. The error of each one that
+    /// cannot be used from here goes to `unusable`.
+    pub(crate) fn with_stored(
+        &self,
+        stored: Vec<v1::ConfiguredSource>,
+        unusable: &mut Vec<String>,
+    ) -> Self {
+        let flagged = Vec::from_iter(self.all().iter().map(|it| it.config.url.as_str()));
+        let mut all = self.all().to_vec();
+        for source in configured::missing(&flagged, stored) {
+            let url = source.url.clone();
+            match Configured::restore(source, self.own_options(), &self.shared.find_token) {
+                Ok(restored) => all.push(restored),
+                Err(why) => unusable.push(format!(
+                    "this node cannot follow {url} without --mirror-of and its other flags: {why}"
+                )),
+            }
+        }
+        Self::of_all(Arc::clone(&self.shared), all)
+    }
+
+    /// The home source, as a mirror's record keeps it.
+    pub(crate) fn home_to_store(&self) -> Option<v1::ConfiguredSource> {
+        Some(self.home()?.to_store(&self.shared.own, self.own_options()))
+    }
+
     pub(crate) fn all(&self) -> &[Configured] {
-        &self.shared.configured
+        &self.configured
     }
 
     /// Whether more than one cluster is configured as a source.
@@ -156,8 +166,8 @@ impl Sources {
     /// The handle for a volume of the source with this index, if that is known.
     pub(crate) fn at_home(&self, home: Option<usize>) -> Self {
         Self {
-            shared: Arc::clone(&self.shared),
             home: home.or(self.home),
+            ..self.clone()
         }
     }
 
@@ -261,6 +271,7 @@ pub(crate) fn epoch_of(volume: &v1::Volume) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::supervise::MirrorConfig;
 
     #[test]
     fn the_token_of_one_source_is_never_sent_to_an_address_that_another_one_names() {
@@ -273,10 +284,16 @@ mod tests {
                     url,
                     ..MirrorConfig::default()
                 },
+                stored: None,
             }
         });
         let find_token = Box::new(move || Ok(token("node")));
-        let sources = Sources::new(configured.into(), ClusterOptions::default(), find_token);
+        let sources = Sources::new(
+            configured.into(),
+            ClusterOptions::default(),
+            find_token,
+            token("own"),
+        );
         for (home, url, peer, owner) in [
             (Some(0), "helio://other:1,east:1", "east:1", "east"),
             (Some(0), "helio://other:1", "other:1", "west"),

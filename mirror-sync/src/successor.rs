@@ -5,6 +5,7 @@
 
 use futures::future::join_all;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1;
 use meta_client::ClusterError;
 use meta_client::error::ErrorKind;
@@ -71,7 +72,7 @@ impl Upstream {
         let is_rejected = error.is_some_and(|it| it.kind() == ErrorKind::Refused);
         let Some(theirs) = theirs else {
             return error.filter(|_| is_rejected).map(|error| Stalled {
-                doing: "cut-off",
+                doing: Doing::CutOff,
                 why: format!(
                     "the source does not respond, and another mirror may have been promoted: {}",
                     explain(error)
@@ -91,7 +92,11 @@ impl Upstream {
             None => return None,
         };
         Some(Stalled {
-            doing: if is_rejected { "refused" } else { "retrying" },
+            doing: if is_rejected {
+                Doing::Refused
+            } else {
+                Doing::Retrying
+            },
             why: format!("the source was {}; {cause}", demoted.reason),
         })
     }
@@ -204,14 +209,14 @@ impl Upstream {
             }
         };
         let (doing, next) = match record::edit(self.target.as_ref(), volume, set).await {
-            Ok(true) => ("starting", "this mirror is switching to it"),
+            Ok(true) => (Doing::Starting, "this mirror is switching to it"),
             Ok(false) => (
-                "upgrade",
+                Doing::Upgrade,
                 "to follow it, all nodes here must run this release without --keep-core-level",
             ),
             Err(failed) => {
                 tracing::warn!(volume = self.name, ?failed, "cannot record the new source");
-                ("retrying", "this cluster has not recorded that yet")
+                (Doing::Retrying, "this cluster has not recorded that yet")
             }
         };
         let why = format!("{url} was promoted; {next}");

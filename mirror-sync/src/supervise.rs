@@ -12,8 +12,9 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
+use crate::configured::Configured;
 use crate::follow::{Follower, Names};
-use crate::sources::{Configured, FindToken, Sources};
+use crate::sources::{FindToken, Sources};
 use crate::target::Target;
 use crate::upstream::Upstream;
 use crate::wanted::listing::{self, Listing};
@@ -65,16 +66,20 @@ impl Supervisor {
         target: Arc<dyn Target>,
     ) -> Self {
         let sources = sources.into_iter();
-        let configured = sources.map(|(cluster, config)| Configured { cluster, config });
+        let configured = sources.map(|(cluster, config)| Configured {
+            cluster,
+            config,
+            stored: None,
+        });
         Self {
-            sources: Sources::new(configured.collect(), options, find_token),
+            sources: Sources::new(configured.collect(), options, find_token, own.clone()),
             own,
             target,
         }
     }
 
-    /// For a cluster without `--mirror-of`. Its volumes can still be superseded, and become mirrors
-    /// through `mirror rejoin`.
+    /// For a node without `--mirror-of`. It follows the sources that its cluster has stored, and those
+    /// of `mirror rejoin`.
     pub fn without_source(
         options: ClusterOptions,
         find_token: FindToken,
@@ -110,6 +115,33 @@ impl Supervisor {
 
     /// The leader's work. It ends when this future is dropped.
     async fn rule(&self) {
+        let mirrors = self.target.mirrors().into_iter();
+        let stored = mirrors.filter_map(|it| self.target.regions(VolumeId(it.id)).configured);
+        let mut unusable = Vec::new();
+        let sources = self.sources.with_stored(stored.collect(), &mut unusable);
+        self.target.publish_several_sources(sources.has_several());
+        let term = Term {
+            sources,
+            unusable,
+            own: &self.own,
+            target: &self.target,
+        };
+        term.run().await;
+    }
+}
+
+/// One term of this node as the leader.
+struct Term<'a> {
+    /// Those of the flags, and those that the cluster has stored.
+    sources: Sources,
+    /// Why other stored ones are left out.
+    unusable: Vec<String>,
+    own: &'a Token,
+    target: &'a Arc<dyn Target>,
+}
+
+impl Term<'_> {
+    async fn run(&self) {
         let target = self.target.as_ref();
         let (listed, listings) = watch::channel(vec![Listing::Pending; self.sources.all().len()]);
         tokio::select! {
@@ -156,6 +188,11 @@ impl Supervisor {
         wanted
             .followers
             .retain(|name, _| !self.target.is_away(name));
+        if !self.unusable.is_empty() {
+            wanted
+                .problems
+                .insert(String::new(), self.unusable.join("; "));
+        }
         wanted
     }
 
@@ -229,7 +266,7 @@ impl Supervisor {
             },
             log_bytes_max: config.log_bytes_max,
         };
-        let upstream = Upstream::new(self.target.clone(), sources, local.to_owned(), source);
+        let upstream = Upstream::new(Arc::clone(self.target), sources, local.to_owned(), source);
         Follower::new(upstream, self.own.clone(), names)
     }
 }

@@ -128,6 +128,10 @@ pub trait Target: Send + Sync + 'static {
     /// name stands for the source's list of volumes.
     fn publish_unmirrored(&self, _name: &str, _why: Option<String>) {}
 
+    /// Shows whether the leader follows more than one cluster.
+    #[doc(hidden)]
+    fn publish_several_sources(&self, _several: bool) {}
+
     /// All volumes, including those that accept writes here.
     fn volumes(&self) -> Vec<v1::Volume> {
         self.mirrors()

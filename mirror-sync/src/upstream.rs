@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, MirrorState};
 use meta_client::ClusterError;
 use parking_lot::Mutex;
@@ -27,9 +28,16 @@ const FLAGGED_GRACE: Duration = Duration::from_secs(1);
 /// Why a mirror is not current although its changelog stream may look healthy.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Stalled {
-    /// The value for `MirrorStatus.doing`.
-    pub(crate) doing: &'static str,
+    pub(crate) doing: Doing,
     pub(crate) why: String,
+}
+
+/// What the source last said about the volume's other regions.
+#[derive(Clone, Default)]
+pub(crate) struct Heard {
+    pub(crate) keepers: Vec<v1::BucketKeeper>,
+    /// It has handed the volume over, and has not rejoined.
+    pub(crate) lacks_writer: bool,
 }
 
 /// The source of one mirror.
@@ -42,6 +50,7 @@ pub(crate) struct Upstream {
     /// Its name in the cluster of `--mirror-of`. `None`: the flags do not cover this volume.
     configured_name: Option<String>,
     stalled: Mutex<Option<Stalled>>,
+    heard: Mutex<Heard>,
 }
 
 impl Upstream {
@@ -58,6 +67,7 @@ impl Upstream {
             name,
             configured_name,
             stalled: Mutex::default(),
+            heard: Mutex::default(),
         }
     }
 
@@ -73,6 +83,10 @@ impl Upstream {
 
     pub(crate) fn stalled(&self) -> Option<Stalled> {
         self.stalled.lock().clone()
+    }
+
+    pub(crate) fn heard(&self) -> Heard {
+        self.heard.lock().clone()
     }
 
     pub(crate) fn flagged(&self) -> Option<Link> {
@@ -107,6 +121,7 @@ impl Upstream {
             .is_none_or(|it| it.url != link.url)
         {
             *self.stalled.lock() = None;
+            *self.heard.lock() = Heard::default();
         }
         self.sources.set_current(&self.name, link.clone());
         Ok(link)
@@ -162,21 +177,35 @@ impl Upstream {
     pub(crate) async fn exchange(
         &self,
         source: &Link,
-        volume: VolumeId,
+        theirs: &v1::Volume,
     ) -> Result<Vec<u32>, Failed> {
+        let Some(local) = self.local() else {
+            return Ok(Vec::new());
+        };
+        let volume = VolumeId(local.id);
         let own = self.target.cluster_id().unwrap_or_default();
         let caller = v1::RegionAddress {
             cluster_id: own,
             url: format!("{}/{}", self.target.url(), self.name),
         };
-        let asked = source
-            .cluster
-            .exchange_regions(&source.volume, Some(caller));
+        let replica = local.second.and(local.storage);
+        let request = v1::ExchangeRequest {
+            volume: source.volume.clone(),
+            caller: Some(caller),
+            bucket: Some(replica.map(|it| it.uuid).unwrap_or_default()),
+        };
+        let asked = source.cluster.exchange(request);
         let response = source.ask(asked).await?.unwrap_or_default();
+        *self.heard.lock() = Heard {
+            keepers: keepers(&response, theirs, own),
+            lacks_writer: (theirs.mirror.as_ref()).is_some_and(v1::MirrorOf::was_handed_over),
+        };
         let flagged = self.flagged().map(|it| it.url).unwrap_or_default();
-        if source.url != flagged {
+        if source.url != flagged || self.sources.home().is_some_and(|it| it.stored.is_some()) {
             source.ask(source.cluster.find_peers()).await?;
         }
+        let configured = self.sources.home_to_store();
+        let configured = configured.filter(|_| self.configured_name.is_some());
         let update = |regions: &mut v1::VolumeRegions| {
             let others = response.mirrors.iter().filter(|it| it.cluster_id != own);
             // A new leader of the source does not know the address of a mirror that is silent.
@@ -198,6 +227,9 @@ impl Upstream {
             }
             if regions.source.is_none() || regions.mirror_of.is_empty() {
                 regions.mirror_of.clone_from(&flagged);
+            }
+            if configured.is_some() {
+                regions.configured.clone_from(&configured);
             }
         };
         record::edit(self.target.as_ref(), volume, update).await?;
@@ -247,7 +279,7 @@ impl Upstream {
         let volume = VolumeId(local.id);
         let asked = async {
             let theirs = self.settings.sync(source, volume).await?;
-            let silent = self.exchange(source, volume).await?;
+            let silent = self.exchange(source, &theirs).await?;
             if theirs.mirror.is_none() {
                 let cluster = local.mirror.as_ref().map_or(0, |it| it.source_cluster);
                 record::edit(self.target.as_ref(), volume, |it| {
@@ -265,7 +297,7 @@ impl Upstream {
                 let stalled = self.seek_successor(local, None, &[]).await;
                 match failed {
                     Failed::Refused(why) => Some(Stalled {
-                        doing: "refused",
+                        doing: Doing::Refused,
                         why,
                     }),
                     _ => stalled,
@@ -273,4 +305,32 @@ impl Upstream {
             }
         }
     }
+}
+
+/// The regions other than `own` and its source that are at work on the volume. `theirs` is the
+/// volume at that source.
+fn keepers(said: &v1::ExchangeResponse, theirs: &v1::Volume, own: u32) -> Vec<v1::BucketKeeper> {
+    let mut keepers = said.keepers.clone();
+    // A source of an earlier release names its mirrors, but not their buckets.
+    for mirror in &said.mirrors {
+        let is_named = keepers.iter().any(|it| it.cluster_id == mirror.cluster_id);
+        if !is_named && !said.silent.contains(&mirror.cluster_id) {
+            keepers.push(v1::BucketKeeper {
+                cluster_id: mirror.cluster_id,
+                bucket: None,
+            });
+        }
+    }
+    let upstream = theirs.mirror.as_ref().filter(|it| !it.was_handed_over());
+    if let Some((mirror, bucket)) = upstream.zip(theirs.second.as_ref()) {
+        keepers.push(v1::BucketKeeper {
+            cluster_id: mirror.source_cluster,
+            bucket: Some(bucket.uuid.clone()),
+        });
+    }
+    keepers.retain(|it| it.cluster_id != own);
+    // Clusters that mirror each other would otherwise repeat each other's lists without end.
+    keepers.sort_by(|a, b| (a.cluster_id, &a.bucket).cmp(&(b.cluster_id, &b.bucket)));
+    keepers.dedup();
+    keepers
 }

@@ -49,12 +49,6 @@ pub(crate) fn id_conflict(name: &str, holder: &str, id: u32) -> String {
     )
 }
 
-/// Tells volumes with equal ids apart. The uuid of a replica bucket is its source's, followed by a
-/// dash and a suffix.
-pub(crate) fn origin(volume: &v1::Volume) -> Option<&str> {
-    volume.storage.as_ref()?.uuid.split('-').next()
-}
-
 impl Facts<'_> {
     pub(crate) fn decide(&self) -> Wanted {
         let mut wanted = Wanted::default();

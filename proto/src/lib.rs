@@ -16,6 +16,10 @@ pub mod ids;
 pub mod inline;
 pub mod input;
 pub mod limits;
+#[doc(hidden)]
+pub mod lineage;
+#[doc(hidden)]
+pub mod mirror;
 pub mod packing;
 pub mod planted;
 #[doc(hidden)]

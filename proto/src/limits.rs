@@ -74,6 +74,10 @@ pub const CORE_LEVEL_FAST_PATHS: u32 = 14;
 /// From this feature version on, inline data can be encrypted, and a batch can carry inline data.
 pub const CORE_LEVEL_SMALL_DATA: u32 = 15;
 
+/// From this feature version on, segment IDs rise with the clock, and all nodes and mirrors can use
+/// a fence store that compares ETags without their quotes.
+pub const CORE_LEVEL_REGIONS: u32 = 16;
+
 /// The most backup marks, and the most held dumps, that a volume can have. They share one record.
 pub const MOMENTS_MAX: usize = 1000;
 

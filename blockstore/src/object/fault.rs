@@ -53,6 +53,12 @@ const HOST_STYLE: &str = "the server requires virtual-hosted-style addressing: a
 /// The reason for something that a full disk refused.
 const DISK_FULL: &str = "the disk is full";
 
+/// The advice for a bucket that has reached its quota.
+const OVER_QUOTA: &str = "the bucket is full: raise its quota, or free some space in it";
+
+/// The codes of S3 and Azure for an archived object.
+const ARCHIVED: [&str; 2] = ["InvalidObjectState", "BlobArchived"];
+
 impl StoreError {
     /// Whether the bucket's server takes requests in host style only.
     pub fn wants_host_style(&self) -> bool {
@@ -63,6 +69,18 @@ impl StoreError {
     pub fn is_forbidden(&self) -> bool {
         let codes = ["AccessDenied", "AuthorizationPermissionMismatch"];
         matches!(self, Self::Denied { detail, .. } if codes.iter().any(|it| detail.contains(it)))
+    }
+
+    /// Whether the object exists, but must be restored from an archive before it can be read.
+    #[doc(hidden)]
+    pub fn is_archived(&self) -> bool {
+        matches!(self, Self::Denied { detail, .. } if ARCHIVED.iter().any(|it| detail.contains(it)))
+    }
+
+    /// Whether the text of an error says that the bucket has no free space.
+    #[doc(hidden)]
+    pub fn tells_of_no_space(text: &str) -> bool {
+        text.contains(OVER_QUOTA) || text.contains(DISK_FULL)
     }
 
     /// Whether a directory is the bucket, and its disk is full.
@@ -87,6 +105,13 @@ pub(super) fn refusal(code: &str, message: &str) -> String {
             "check the address; `heliofs format` creates the bucket of a new volume"
         }
         "BlobArchived" => "rehydrate the blob, and remove the lifecycle rule that archived it",
+        "InvalidObjectState" => {
+            "restore the object, and remove the lifecycle rule that archived it"
+        }
+        // Ceph and MinIO have codes for it. Garage says so only in the message of `AccessDenied`.
+        code if code.contains("QuotaExceeded") || message.contains("quota is reached") => {
+            OVER_QUOTA
+        }
         code if UNUSABLE.contains(&code) => "check the container's state, policies and leases",
         "PathStyleDomainForbidden" | "SecondLevelDomainForbidden" => HOST_STYLE,
         "RequestTimeTooSkewed" | "RequestExpired" => {

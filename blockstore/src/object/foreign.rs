@@ -4,7 +4,7 @@
 //! ended. Any other such response becomes a transport error, which is retried.
 
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
-use reqwest::header::{CONTENT_TYPE, ETAG, HeaderMap, LOCATION};
+use reqwest::header::{CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderMap, LOCATION};
 use reqwest::{Method, StatusCode};
 
 /// S3, Azure and GCS put one of these on every response. Some compatible stores send none.
@@ -70,12 +70,16 @@ impl Asked {
     }
 
     /// Passes the store's own response on. The content of an object is never buffered here.
-    pub(super) async fn check(self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    pub(super) async fn check(self, mut response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let status = response.status();
         let foreign = |what| HttpError::new(HttpErrorKind::Request, Foreign { status, what });
         if matches!(self, Self::Object) && status.is_success() {
             if !describes_object(response.headers()) {
                 return Err(foreign("not an object of the store"));
+            }
+            // `rclone serve s3` sends the range with status 200. The caller still checks which it is.
+            if response.headers().contains_key(CONTENT_RANGE) {
+                *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             }
             return Ok(response);
         }
@@ -111,6 +115,11 @@ impl Asked {
             (300..=399, _) if headers.contains_key(LOCATION) => Some("a redirect"),
             (200..=299 | 404, Self::Json) => {
                 body.trim_start().starts_with('<').then_some("a web page")
+            }
+            // A store explains a denial in XML, and a service for tokens in JSON.
+            (403, _) if !has_id(headers) && !body.contains("<Code>") => {
+                let is_text = !body.trim().is_empty() && !body.trim_start().starts_with('{');
+                (is_text || has_type(headers, HTML)).then_some("a page of a firewall or a proxy")
             }
             (404, _) => {
                 (!has_id(headers) && !body.contains("<Code>")).then_some("not from an object store")
@@ -188,6 +197,9 @@ mod tests {
             (Asked::Read, 301, ("x-amz-bucket-region", "eu-west-1"), ""),
             (Asked::Read, 404, ("x-ms-request-id", "1"), ""),
             (Asked::Read, 404, html, "<Code>NoSuchKey</Code>"),
+            (Asked::Object, 403, html, "<Code>AccessDenied</Code>"),
+            (Asked::Object, 403, ("x-amz-request-id", "1"), ""),
+            (Asked::Json, 403, ("content-type", "application/json"), "{}"),
             (Asked::Json, 404, ("content-type", "application/json"), "{}"),
             (Asked::List, 200, html, "<EnumerationResults/>"),
         ] {

@@ -1,5 +1,6 @@
 //! [`Register`]: one object that is changed only by whoever has read its last version, by conditional puts.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +46,9 @@ pub struct Register {
     requests: Requests,
     options: StoreOptions,
     is_gcs: bool,
+    /// The server has failed to match the ETag that it had just returned. Ceph RGW and DigitalOcean
+    /// Spaces compare `If-Match` with the ETag without its quotes.
+    strips_quotes: AtomicBool,
 }
 
 impl Register {
@@ -82,6 +86,7 @@ impl Register {
             requests: Requests::unmetered(&options),
             options,
             is_gcs: config.storage == layout::GCS,
+            strips_quotes: AtomicBool::new(false),
         })
     }
 
@@ -107,13 +112,50 @@ impl Register {
     /// Errors: as [`Register::read`]; after `Retry` it may or may not have taken effect. `Invalid`: the store has no conditional
     /// puts.
     pub async fn write(&self, bytes: Bytes, over: Option<&Version>) -> Result<Written, StoreError> {
-        let mode = match over {
-            None => PutMode::Create,
-            Some(version) => PutMode::Update(UpdateVersion {
-                e_tag: version.etag.clone(),
-                version: version.version.clone(),
-            }),
-        };
+        let written = self.write_once(bytes.clone(), over).await?;
+        if matches!(written, Written::Conflict) && self.learns_to_strip_quotes(over).await? {
+            return self.write_once(bytes, over).await;
+        }
+        Ok(written)
+    }
+
+    /// Whether the conflict of a put `over` a version was none, because that version is still there.
+    /// Other servers are never sent an ETag without quotes: they might ignore the condition.
+    async fn learns_to_strip_quotes(&self, over: Option<&Version>) -> Result<bool, StoreError> {
+        let quoted = over.and_then(|it| it.etag.as_deref());
+        let quoted = quoted.filter(|it| it.starts_with('"'));
+        if quoted.is_none() || self.is_gcs || self.strips_quotes() {
+            return Ok(false);
+        }
+        let is_unchanged =
+            (self.read().await?).is_some_and(|(_, now)| now.etag.as_deref() == quoted);
+        self.strips_quotes.fetch_or(is_unchanged, Ordering::Relaxed);
+        Ok(is_unchanged)
+    }
+
+    /// Whether the server has turned out to need ETags without quotes. Earlier releases cannot use it.
+    #[doc(hidden)]
+    pub fn strips_quotes(&self) -> bool {
+        self.strips_quotes.load(Ordering::Relaxed)
+    }
+
+    fn condition(&self, over: &Version) -> PutMode {
+        let etag = over.etag.as_deref().map(|etag| match self.strips_quotes() {
+            true => etag.trim_matches('"'),
+            false => etag,
+        });
+        PutMode::Update(UpdateVersion {
+            e_tag: etag.map(str::to_owned),
+            version: over.version.clone(),
+        })
+    }
+
+    async fn write_once(
+        &self,
+        bytes: Bytes,
+        over: Option<&Version>,
+    ) -> Result<Written, StoreError> {
+        let mode = over.map_or(PutMode::Create, |it| self.condition(it));
         self.within(self.options.deadline, "put", async move {
             let stored = self.requests.put_if(&self.object, bytes, mode).await?;
             let version = stored.map(|it| self.version(it.e_tag, it.version));
@@ -134,11 +176,40 @@ impl Register {
     ///
     /// Errors: `Invalid` when it does not; else as [`Register::read`].
     pub async fn check_conditions(&self, now: &Bytes) -> Result<(), StoreError> {
-        let never = PutMode::Update(UpdateVersion {
-            e_tag: Some("\"00000000000000000000000000000000\"".to_owned()),
+        let never = Version {
+            etag: Some("\"00000000000000000000000000000000\"".to_owned()),
             // GCS compares generations instead of ETags, and 0 would mean "absent".
             version: Some("1".to_owned()),
-        });
+            is_retained: false,
+        };
+        self.expect_conflict(now, &never).await
+    }
+
+    /// Checks that the store can be a fence store: a put over the current version must succeed, and
+    /// one over the previous version must fail. It overwrites the object, which nobody else may use.
+    ///
+    /// Errors: `Invalid` when it cannot; else as [`Register::read`].
+    #[doc(hidden)]
+    pub async fn qualify(&self) -> Result<(), StoreError> {
+        let content = || Bytes::from(format!("{:016x}\n", rand::random::<u64>()));
+        let mut versions = Vec::from_iter(self.read().await?.map(|it| it.1));
+        while versions.len() < 2 {
+            match self.write(content(), versions.last()).await? {
+                Written::Done(version) => versions.push(version),
+                Written::Conflict => {
+                    return Err(StoreError::Invalid(format!(
+                        "the server of `{}` rejects a conditional put (If-Match) although its \
+                         condition holds, so it cannot be used for fencing",
+                        self.key()
+                    )));
+                }
+            }
+        }
+        self.expect_conflict(&content(), &versions[0]).await
+    }
+
+    async fn expect_conflict(&self, now: &Bytes, stale: &Version) -> Result<(), StoreError> {
+        let never = self.condition(stale);
         let options = StoreOptions {
             deadline: self.options.deadline.saturating_add(THROTTLING_ALLOWANCE),
             ..self.options.clone()

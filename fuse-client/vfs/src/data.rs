@@ -92,10 +92,10 @@ impl Data {
     }
 
     pub(crate) fn move_to(&self, store: Arc<SegmentStore>) {
-        self.storage.store.store(store);
         // Each id of the former epoch becomes a copy task, since its object may be in the old bucket.
         // Using up the range would keep that backlog open, and other mirrors wait for it to drain.
         self.uploader.segment_ids.retire();
+        self.storage.move_to(store);
     }
 
     pub(crate) fn store(&self) -> Arc<SegmentStore> {

@@ -318,7 +318,7 @@ fn kept_data_is_restored_from_a_segment_that_also_has_uploaded_data() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn replay_waits_on_a_nearly_full_disk_until_the_kept_data_is_copied() {
+fn replay_waits_until_kept_data_is_copied_and_leaves_space_for_other_volumes() {
     let disk = Disk::new(320);
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     let (url, token) = (source.url(), source.token_file.to_str().unwrap());
@@ -327,15 +327,24 @@ fn replay_waits_on_a_nearly_full_disk_until_the_kept_data_is_copied() {
     let mirror = Cluster::with_dirs(1, place, &flags);
     let regions = regions_of(source, mirror, &[]);
     let writer = mount(&regions.source, &[]);
-    append_synced(&writer.join("log"), &noise(20 * RECORD, 4));
-    compact(&regions.source, &[]);
+    for seed in 0..12 {
+        let mut log = File::create(writer.join(seed.to_string())).unwrap();
+        for record in noise(1 << 20, seed).chunks(64 << 10) {
+            log.write_all(record).unwrap();
+            log.sync_data().unwrap();
+        }
+        compact(&regions.source, &[]);
+    }
     writer.unmount();
     catch_up(&regions.source, &regions.mirror, VOLUME);
+    regions.mirror.format_file("own", &[]);
 
     let found = nix::sys::statvfs::statvfs(disk.path()).unwrap();
     let free = i64::try_from(found.blocks_available() * found.fragment_size()).unwrap();
     let filler = File::create(disk.path().join("filler")).unwrap();
-    nix::fcntl::posix_fallocate(&filler, 0, free - (20 << 20)).unwrap();
+    let reserve = found.blocks() * found.fragment_size() / 8;
+    let left = i64::try_from(reserve + kept_bytes(&regions) * 3 / 4).unwrap();
+    nix::fcntl::posix_fallocate(&filler, 0, free - left).unwrap();
     drop(filler);
     wait_for_status(&regions.mirror, VOLUME, "replay to wait", |status| {
         status["doing"] == "waiting"
@@ -344,6 +353,13 @@ fn replay_waits_on_a_nearly_full_disk_until_the_kept_data_is_copied() {
     fs::create_dir(writer.join("later")).unwrap();
     writer.unmount();
     assert!(kept_bytes(&regions) > 0);
+    let own = regions.mirror.mount("own");
+    append_synced(&own.join("log"), &noise(20 * RECORD, 4));
+    own.unmount();
+    wait_for("the source's warning", Duration::from_secs(30), || {
+        let status = regions.source.run(&["status", &url]).out;
+        status.contains("does not advance").then_some(())
+    });
 
     regions.worker(&[]).success();
     assert_eq!(kept_bytes(&regions), 0);

@@ -48,6 +48,12 @@ pub enum Habit {
     Unordered,
     /// A proxy responds with this status and a web page to the next request that begins so.
     Intercepts(&'static str, u16),
+    /// `If-Match` is compared with the ETag without its quotes: Ceph RGW.
+    BareEtags,
+    /// A range comes with status 200: `rclone serve s3`.
+    RangesAs200,
+    /// The whole object comes in the place of a range.
+    IgnoresRanges,
 }
 
 type Gate = Box<dyn Fn(&Request, bool) -> Option<(u16, &'static str)> + Send>;
@@ -309,7 +315,7 @@ impl State {
                 "GET" | "HEAD" => match objects.get(&path) {
                     None if has(Habit::NoListing) => Answer::refusal(403, "AccessDenied"),
                     None => Answer::refusal(404, "NoSuchKey"),
-                    Some(bytes) => versioned(read(request, bytes)),
+                    Some(bytes) => versioned(read(request, bytes, &habits)),
                 },
                 "PUT" if has(Habit::Lock) && !has_checksum(request) => {
                     let wants = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock \
@@ -328,11 +334,14 @@ impl State {
                         .head
                         .lines()
                         .find_map(|it| it.strip_prefix("if-match: "));
-                    if over.is_some_and(|it| it != "\"x\"") && !has(Habit::NoConditions) {
+                    let mut current = objects.get(&path).map(|it| etag(it)).unwrap_or_default();
+                    current.retain(|it| it != '"' || !has(Habit::BareEtags));
+                    if over.is_some_and(|it| it != current) && !has(Habit::NoConditions) {
                         return Answer::refusal(412, "PreconditionFailed");
                     }
                     objects.insert(path, request.body.clone());
-                    let stored = versioned(Answer::new(200, "").header("ETag", "\"x\""));
+                    let stored =
+                        versioned(Answer::new(200, "").header("ETag", etag(&request.body)));
                     let mut headers = request.head.lines().filter_map(|it| it.split_once(": "));
                     match headers.find(|(name, _)| *name == CRC && has(Habit::ReturnsCrc)) {
                         Some((name, crc)) => stored.header(name, crc),
@@ -437,9 +446,14 @@ fn has_checksum(request: &Request) -> bool {
     found.is_some_and(|(_, digest)| digest.trim().len() == 44)
 }
 
-fn read(request: &Request, bytes: &[u8]) -> Answer {
+fn etag(bytes: &[u8]) -> String {
+    format!("\"{:x}\"", xxhash_rust::xxh3::xxh3_64(bytes))
+}
+
+fn read(request: &Request, bytes: &[u8], habits: &[Habit]) -> Answer {
     let lines = request.head.lines();
     let range = lines.filter_map(|line| line.split_once(": bytes=")).next();
+    let range = range.filter(|_| !habits.contains(&Habit::IgnoresRanges));
     let (status, from, to) = match range.and_then(|(_, range)| range.trim().split_once('-')) {
         None => (200, 0, bytes.len()),
         // The end alone.
@@ -455,8 +469,13 @@ fn read(request: &Request, bytes: &[u8]) -> Answer {
     if from >= to && status == 206 {
         return Answer::refusal(416, "InvalidRange");
     }
-    let answer = Answer::new(status, &bytes[from..to])
-        .header("ETag", "\"x\"")
+    let sent = if habits.contains(&Habit::RangesAs200) {
+        200
+    } else {
+        status
+    };
+    let answer = Answer::new(sent, &bytes[from..to])
+        .header("ETag", etag(bytes))
         .header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT");
     match status {
         206 => answer.header(

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use heliofs_proto::ids::Position;
+use heliofs_proto::ids::{Position, UnixNanos};
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::packing::{self, Unpacker};
 use heliofs_proto::v1;
@@ -42,6 +42,8 @@ pub struct ChangelogFollower {
     cluster: Cluster,
     volume: String,
     after: Position,
+    /// When `after` was committed, or 0 if the source is not to check that.
+    after_time: i64,
     follow: bool,
     peer: Option<String>,
     stream: Option<(Streaming<v1::ChangelogFrame>, Unpacker)>,
@@ -57,6 +59,7 @@ impl Cluster {
             cluster: self.clone(),
             volume: volume.to_owned(),
             after,
+            after_time: 0,
             follow,
             peer: None,
             stream: None,
@@ -67,6 +70,15 @@ impl Cluster {
 }
 
 impl ChangelogFollower {
+    /// Says when the position at which it begins was committed. It then fails with
+    /// [`ClusterError::OtherHistory`] at a source that has used the position again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn committed_at(mut self, time: UnixNanos) -> Self {
+        self.after_time = time.0;
+        self
+    }
+
     /// The position of the last entry handed out, or where it began.
     pub fn position(&self) -> Position {
         self.after
@@ -195,6 +207,9 @@ impl ChangelogFollower {
             )));
         }
         self.after = position;
+        if self.after_time != 0 {
+            self.after_time = self.after_time.max(entry.time);
+        }
         Ok(Some(item))
     }
 
@@ -249,6 +264,7 @@ impl ChangelogFollower {
         let request = self.cluster.request(v1::FollowRequest {
             volume: self.volume.clone(),
             after: Some(self.after.into()),
+            after_time: self.after_time,
             follow: self.follow,
             packing: packing::ZSTD.to_owned(),
         });

@@ -522,6 +522,17 @@ fn untrusted(peer: &str, why: &Refusal) -> Answer {
     })
 }
 
+/// Whether tonic has made this message of a web page with one of the HTTP statuses that gRPC defines
+/// as UNAVAILABLE. It keeps that status nowhere else.
+fn is_from_proxy(message: &str) -> bool {
+    let status = message.split_once("while receiving response with status: ");
+    status.is_some_and(|(_, it)| {
+        ["429", "502", "503", "504"]
+            .iter()
+            .any(|code| it.starts_with(code))
+    })
+}
+
 /// Sorts a status by what to do next.
 pub(crate) fn judge(peer: &str, status: &Status) -> Answer {
     if status.metadata().contains_key(TLS_ONLY_KEY) {
@@ -540,6 +551,8 @@ pub(crate) fn judge(peer: &str, status: &Status) -> Answer {
         _ if never_connected(status) => unconnected(peer, status),
         // Made up on this side of the wire: the connection or the stream broke.
         _ if has_source => Answer::Broken(root_cause(status)),
+        // The proxy may have lost its connection after it had passed the call on.
+        _ if is_from_proxy(&message) => Answer::Broken(message),
         Code::Unavailable => Answer::Elsewhere(None, message),
         Code::DeadlineExceeded | Code::Cancelled => Answer::Broken(message),
         Code::Unauthenticated | Code::PermissionDenied => {

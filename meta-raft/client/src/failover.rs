@@ -54,8 +54,20 @@ impl Cluster {
         volume: &str,
         caller: Option<v1::RegionAddress>,
     ) -> Result<Option<v1::ExchangeResponse>, ClusterError> {
-        let volume = volume.to_owned();
-        let body = v1::ExchangeRequest { volume, caller };
+        let body = v1::ExchangeRequest {
+            volume: volume.to_owned(),
+            caller,
+            bucket: None,
+        };
+        self.exchange(body).await
+    }
+
+    /// As [`Self::exchange_regions`], with a whole request.
+    #[doc(hidden)]
+    pub async fn exchange(
+        &self,
+        body: v1::ExchangeRequest,
+    ) -> Result<Option<v1::ExchangeResponse>, ClusterError> {
         self.call_service(body, |channel, ask| async move {
             RegionsClient::new(channel).exchange(ask).await
         })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
-use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::packing::{self, Packer};
 use heliofs_proto::task::spawn_boxed;
@@ -389,6 +389,8 @@ impl Changelog for ChangelogService {
             rung: self.applies.subscribe(),
             next_index: place.index,
             projection: Projection::new(id, record.name, place, after),
+            after_time: UnixNanos(ask.after_time),
+            sent: Instant::now(),
             follow: ask.follow,
             frames,
             packer,
@@ -431,6 +433,10 @@ struct Follower {
     rung: watch::Receiver<()>,
     next_index: u64,
     projection: Projection,
+    /// See [`v1::FollowRequest::after_time`].
+    after_time: UnixNanos,
+    /// When the last frame or heartbeat was sent. Commits of other volumes must not delay the next.
+    sent: Instant,
     follow: bool,
     frames: mpsc::Sender<Result<v1::ChangelogFrame, Status>>,
     packer: Option<Packer>,
@@ -442,6 +448,7 @@ impl Follower {
     /// Until the follower is gone, the end is reached (without `follow`), or the log has a gap.
     async fn run(mut self) -> Result<(), Status> {
         let hold = self.holds.hold(self.next_index);
+        self.projection.expect_history(self.after_time)?;
         loop {
             self.rung.borrow_and_update();
             let applied = self.state.applied().0.map_or(0, |applied| applied.index);
@@ -452,18 +459,17 @@ impl Follower {
             if !self.follow {
                 return Ok(());
             }
-            let waited = tokio::time::timeout(BEAT_EVERY, self.rung.changed());
-            let waited = tokio::select! {
-                waited = waited => waited,
-                () = self.frames.closed() => return Ok(()),
-            };
-            match waited {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(Status::unavailable("the node is stopping")),
-                Err(_) => {
-                    require_quorum(&self.raft)?;
-                    self.beat().await?;
+            if self.sent.elapsed() >= BEAT_EVERY {
+                require_quorum(&self.raft)?;
+                self.sent = Instant::now();
+                self.beat().await?;
+            }
+            tokio::select! {
+                rung = self.rung.changed() => {
+                    rung.map_err(|_| Status::unavailable("the node is stopping"))?;
                 }
+                () = tokio::time::sleep(BEAT_EVERY.saturating_sub(self.sent.elapsed())) => {}
+                () = self.frames.closed() => return Ok(()),
             }
         }
     }
@@ -485,6 +491,7 @@ impl Follower {
             self.projection.entry(&entry, &mut found)?;
             self.next_index = entry.log_id.index + 1;
         }
+        self.projection.expect_history(self.after_time)?;
         while !found.entries.is_empty() || !found.digests.is_empty() {
             let ready = self.in_bucket(&found.entries).await?;
             let rest = found.entries.split_off(ready.min(FRAME_ENTRIES_MAX));
@@ -571,6 +578,7 @@ impl Follower {
     /// Every frame tells the head. Errors: the follower is gone, which ends its task.
     async fn send(&mut self, mut frame: v1::ChangelogFrame) -> Result<(), Status> {
         frame.head = self.head();
+        self.sent = Instant::now();
         let frame = match &mut self.packer {
             None => frame,
             Some(packer) => v1::ChangelogFrame {

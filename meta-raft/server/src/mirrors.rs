@@ -1,6 +1,6 @@
 //! What the followers of mirrored volumes say of themselves: written by whoever follows, shown by `heliofs mirror status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -22,13 +22,17 @@ pub struct MirrorBoard {
     comparisons: Arc<Mutex<BTreeMap<String, v1::MirrorComparison>>>,
     /// The mirrors of this cluster's volumes, by cluster id. They repeat it to each new leader.
     announced: Arc<Mutex<BTreeMap<VolumeId, BTreeMap<u32, Announced>>>>,
+    /// The slots, by volume and name, whose mirrors last reported that they need disk space.
+    needing_space: Arc<Mutex<BTreeSet<(u32, String)>>>,
 }
 
-/// The address that a mirror gave for itself.
+/// What a mirror has said about itself.
 #[derive(Clone)]
 pub(crate) struct Announced {
     pub(crate) url: String,
     pub(crate) by_admin: bool,
+    /// See [`v1::BucketKeeper::bucket`].
+    pub(crate) bucket: Option<String>,
 }
 
 impl MirrorBoard {
@@ -103,6 +107,20 @@ impl MirrorBoard {
         self.announced.lock().get(&volume)?.get(&cluster).cloned()
     }
 
+    pub(crate) fn set_needs_space(&self, slot: &v1::MirrorSlot, needs_space: bool) {
+        let (mut all, key) = (self.needing_space.lock(), (slot.volume, slot.name.clone()));
+        if needs_space {
+            all.insert(key);
+        } else {
+            all.remove(&key);
+        }
+    }
+
+    pub(crate) fn needs_space(&self, slot: &v1::MirrorSlot) -> bool {
+        let key = (slot.volume, slot.name.clone());
+        self.needing_space.lock().contains(&key)
+    }
+
     /// Where followers on this node must stop for a moment.
     pub fn holds(&self) -> &ReplayHolds {
         &self.holds
@@ -113,5 +131,6 @@ impl MirrorBoard {
         self.told.lock().clear();
         self.unmirrored.lock().clear();
         self.announced.lock().clear();
+        self.needing_space.lock().clear();
     }
 }

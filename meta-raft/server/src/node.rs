@@ -129,7 +129,9 @@ fn raft_config(config: &NodeConfig) -> Result<Config, StartError> {
         quorum_loss_probe_interval: Some(2 * election_max),
         // A restarted leader may lack the latest commit index; it must win an election first.
         enable_leader_restore: Some(false),
-        allow_log_reversion: Some(false),
+        // A follower that was restored from an image lacks entries that it had acknowledged. The leader
+        // has them all, and the cluster is one failure away from losing them until it sends them again.
+        allow_log_reversion: Some(true),
         // Followers sync while the leader does.
         broadcast_submitted_on_append: Some(true),
         backoff: "50ms 100ms 200ms ..500ms".to_owned(),

@@ -1,11 +1,16 @@
-//! Decides whether this cluster may log what it knows about a volume's other regions.
+//! What this cluster knows about a volume's other regions, and whether it may log that.
 
 use std::time::Duration;
 
 use futures::future::join_all;
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::limits::MIRROR_SILENT_AFTER;
+use heliofs_proto::{lineage, v1};
+use meta_leader::clock::now;
 
 use crate::NodeContext;
 use crate::levels::{self, PRODUCTION_SAFETY};
+use crate::sessions::Context;
 
 /// A node that takes longer may be of an earlier release.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,4 +32,35 @@ pub async fn may_record(node: &NodeContext) -> bool {
         matches!(status, Ok(Ok(it)) if it.node == member.id.0 && it.item_level_max >= PRODUCTION_SAFETY)
     });
     !join_all(asked).await.contains(&false)
+}
+
+/// Whether the slot's mirror has stopped reporting.
+pub(crate) fn is_silent(slot: &v1::MirrorSlot) -> bool {
+    slot.reported < now() - MIRROR_SILENT_AFTER.as_nanos() as i64
+}
+
+/// The other regions that are at work on the volume: its own mirrors, and those that its source has
+/// named. Only the leader knows them.
+pub(crate) fn keepers(ctx: &Context, volume: VolumeId) -> Vec<v1::BucketKeeper> {
+    let status = ctx.mirrors.status(volume);
+    let status = status.filter(|_| ctx.state.is_mirror(volume));
+    let upstream = status.map(|it| it.keepers).unwrap_or_default();
+    let mut slots = ctx.state.slots(volume);
+    slots.retain(|slot| slot.cluster_id != 0 && !is_silent(slot));
+    let own = slots.into_iter().map(|slot| {
+        let announced = ctx.mirrors.announced(volume, slot.cluster_id);
+        v1::BucketKeeper {
+            cluster_id: slot.cluster_id,
+            bucket: announced.and_then(|it| it.bucket),
+        }
+    });
+    own.chain(upstream).collect()
+}
+
+/// Whether another region keeps this mirror's replica bucket too. That happens when a region that was
+/// given up for lost returns after its bucket was adopted.
+pub(crate) fn has_second_keeper(ctx: &Context, volume: &v1::Volume) -> bool {
+    let has_replica = volume.mirror.is_some() && volume.second.is_some();
+    let replica = volume.storage.as_ref().filter(|_| has_replica);
+    replica.is_some_and(|it| lineage::keeper(&it.uuid, &keepers(ctx, volume.id.into())).is_some())
 }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, command::Op};
@@ -25,6 +25,10 @@ pub struct Room {
 struct Shared {
     short: AtomicBool,
     shut: AtomicBool,
+    /// The free bytes of this node's disk beyond the reserve.
+    spare: AtomicU64,
+    /// The same for the disks that commits depend on. Known to the leader.
+    quorum_spare: parking_lot::Mutex<Option<u64>>,
 }
 
 impl Room {
@@ -38,6 +42,14 @@ impl Room {
         self.shared.shut.load(Ordering::Acquire)
     }
 
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.shared.spare.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_quorum_spare(&self, bytes: Option<u64>) {
+        *self.shared.quorum_spare.lock() = bytes;
+    }
+
     /// Says how the disks are; `true`: it was not so before.
     pub(crate) fn set_shut(&self, shut: bool) -> bool {
         self.shared.shut.swap(shut, Ordering::AcqRel) != shut
@@ -49,6 +61,8 @@ impl Room {
         let unit = disk.fragment_size();
         let free = disk.blocks_available().saturating_mul(unit);
         let size = disk.blocks().saturating_mul(unit);
+        let spare = free.saturating_sub(reserve(size));
+        self.shared.spare.store(spare, Ordering::Release);
         let was = self.is_short();
         let short = is_short(free, size, was);
         self.shared.short.store(short, Ordering::Release);
@@ -62,22 +76,31 @@ impl NodeContext {
         &self.raft.room
     }
 
-    /// Whether a mirror must not replay, because it keeps inline data on nearly full disks.
+    /// Whether a mirror must not replay, because the inline data that it keeps takes more space than
+    /// is left. The other half is for the cluster's own volumes, and for compacting that data.
     pub fn replay_needs_space(&self, volume: VolumeId) -> bool {
-        if !self.raft.room.is_shut() {
+        let room = &self.raft.room;
+        let spare = match *room.shared.quorum_spare.lock() {
+            _ if room.is_shut() => 0,
+            Some(spare) => spare,
+            None => return false,
+        };
+        let copies = self.state.copy_state(volume);
+        if copies.is_none_or(|it| it.kept_inline_bytes <= spare) {
             return false;
         }
         // Copying releases the data, but it starts only once the mirror has caught up.
         let kept_from = self.state.mirror(volume).and_then(|it| it.kept_from);
-        let position = self.state.position(volume);
-        let catches_up = kept_from.is_some_and(|from| position < Some(from.into()));
-        let copies = self.state.copy_state(volume);
-        !catches_up && copies.is_some_and(|it| it.kept_inline_bytes > 0)
+        kept_from.is_none_or(|from| self.state.position(volume) >= Some(from.into()))
     }
 }
 
+fn reserve(size: u64) -> u64 {
+    RESERVE_BYTES.min(size / RESERVE_PART)
+}
+
 fn is_short(free: u64, size: u64, was: bool) -> bool {
-    let reserve = RESERVE_BYTES.min(size / RESERVE_PART);
+    let reserve = reserve(size);
     // A quarter more, so that it does not come and go.
     free < if was { reserve / 4 * 5 } else { reserve }
 }
@@ -94,6 +117,16 @@ pub(crate) struct Voter {
     pub is_short: bool,
     /// It has not responded for a long time.
     pub is_silent: bool,
+    /// Its free bytes beyond the reserve, if it has told them.
+    pub spare: Option<u64>,
+}
+
+/// The spare bytes that a majority of the voters has. `None` if too few have told theirs.
+pub(crate) fn quorum_spare(voters: &[Voter]) -> Option<u64> {
+    let responding = voters.iter().filter(|it| !it.is_silent);
+    let mut spare: Vec<u64> = responding.filter_map(|it| it.spare).collect();
+    spare.sort_unstable();
+    spare.into_iter().rev().nth(voters.len() / 2)
 }
 
 /// Whether commits depend on a nearly full disk.
@@ -156,6 +189,7 @@ mod tests {
         let voter = |letter| Voter {
             is_short: matches!(letter, 'f' | 'b'),
             is_silent: matches!(letter, 's' | 'b'),
+            spare: None,
         };
         must_shut(&voters.chars().map(voter).collect::<Vec<_>>())
     }
@@ -168,6 +202,19 @@ mod tests {
         for voters in ["f", ".ff", ".fs", ".bb", "..fff", "..fss"] {
             assert!(shuts(voters), "{voters}");
         }
+    }
+
+    #[test]
+    fn a_silent_voter_does_not_lend_its_spare_bytes() {
+        let mut voters = [30, 10, 20].map(|spare| Voter {
+            spare: Some(spare),
+            ..Voter::default()
+        });
+        assert_eq!(quorum_spare(&voters), Some(20));
+        voters[0].is_silent = true;
+        assert_eq!(quorum_spare(&voters), Some(10));
+        voters[1].spare = None;
+        assert_eq!(quorum_spare(&voters), None);
     }
 
     #[test]

@@ -50,6 +50,13 @@ impl Dial {
         )
     }
 
+    /// Connects with TLS to servers that this CA has signed, without a certificate of its own.
+    #[doc(hidden)]
+    pub fn trusting(ca: std::path::PathBuf) -> Result<Self, crate::tls::TlsError> {
+        let files = crate::tls::Files { ca, own: None };
+        Ok(Self::new(Some(Tls::load(files, false)?)))
+    }
+
     /// Uses the last known addresses of a name while DNS is slow or down. See [`crate::names`].
     #[must_use]
     pub fn with_cached_names(self) -> Self {

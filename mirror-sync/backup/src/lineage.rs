@@ -5,6 +5,7 @@
 //! look outdated. This module is pure, and [`evidence`] does its I/O. `docs/design/lineage.md`
 //! explains the design.
 
+mod adoption;
 pub mod evidence;
 mod moments;
 mod standing;
@@ -17,6 +18,8 @@ use heliofs_proto::ids::{Epoch, Position};
 use heliofs_proto::v1;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::adoption::{Adoption, Candidate};
 pub use self::moments::Holding;
 pub use self::standing::{Claim, Dropped, Standing};
 use crate::index::Point;

@@ -232,10 +232,7 @@ pub async fn claim(
                 continue;
             }
             // Its keeper renews it.
-            Found::Marker(found, _) => {
-                register.check_conditions(&found.encode()).await?;
-                return Ok(());
-            }
+            Found::Marker(..) => return Ok(()),
         };
         // On the next look it is ours.
         replace(register, marker.encode(), over.as_ref(), &mut unknown).await?;

@@ -3,7 +3,6 @@
 use heliofs_proto::v1;
 use meta_client::Cluster;
 
-use super::origin;
 use crate::sources::explain;
 use crate::target::Target;
 
@@ -20,7 +19,7 @@ pub(crate) struct Offer {
 impl Offer {
     pub(super) fn of(volume: v1::Volume) -> Self {
         Self {
-            origin: origin(&volume).map(str::to_owned),
+            origin: volume.origin().map(str::to_owned),
             name: volume.name,
             id: volume.id,
             mirror: volume.mirror,
@@ -32,7 +31,7 @@ impl Offer {
         self.id == local.id
             && match self.origin.as_deref() {
                 None => self.name == local.name,
-                known => known == origin(local),
+                known => known == local.origin(),
             }
     }
 }

@@ -5,15 +5,12 @@
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, try_join_all};
-use heliofs_proto::ids::SegmentId;
 
 use super::MARKER_NAME;
 use super::claim::ShardMarker;
+use crate::object::qualify::PROBE;
 use crate::object::requests::boxed;
 use crate::{Bucket, Kind, StoreError};
-
-/// Only segments get the storage class, so a probe needs a segment's name. No volume reaches this id.
-const PROBE: SegmentId = SegmentId(u64::MAX);
 
 impl Bucket {
     /// Whether the prefix is the volume's with this uuid, in every shard.
@@ -170,6 +167,7 @@ async fn probe(bucket: &Bucket, name: &str) -> Result<(), StoreError> {
 
 #[cfg(test)]
 mod tests {
+    use heliofs_proto::ids::SegmentId;
     use heliofs_proto::v1::StorageConfig;
 
     use super::*;

@@ -18,7 +18,8 @@ use crate::staging::Staging;
 pub(crate) struct Storage {
     cx: Arc<Context>,
     /// Another one when the volume has moved to a region with another bucket.
-    pub(super) store: ArcSwap<SegmentStore>,
+    store: ArcSwap<SegmentStore>,
+    moved: tokio::sync::Notify,
     /// With writeback, or when an earlier mount has left something there.
     pub(crate) staging: Option<Arc<Staging>>,
 }
@@ -32,8 +33,37 @@ impl Storage {
         Arc::new(Self {
             cx: cx.clone(),
             store: ArcSwap::new(store),
+            moved: tokio::sync::Notify::new(),
             staging,
         })
+    }
+
+    pub(super) fn move_to(&self, store: Arc<SegmentStore>) {
+        self.store.store(store);
+        self.moved.notify_waiters();
+    }
+
+    /// Runs `work`, which uses `store`, or gives it up with `None` once the volume has another store.
+    /// The bucket may have been lost with its region, and nothing must wait for its timeouts.
+    pub(super) async fn unless_moved<T>(
+        &self,
+        store: &Arc<SegmentStore>,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let moved = async {
+            loop {
+                let moved = self.moved.notified();
+                if !Arc::ptr_eq(store, &self.store.load()) {
+                    return;
+                }
+                moved.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = moved => None,
+        }
     }
 
     pub(crate) fn store(&self) -> Arc<SegmentStore> {

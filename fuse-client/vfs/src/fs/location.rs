@@ -21,7 +21,7 @@ pub const KEY: &str = ".heliofs-uploads/location";
 /// What the uuids of a volume's buckets begin with, in every region.
 pub fn origin(welcome: &Welcome) -> &str {
     let uuid = welcome.storage.as_ref().map_or("", |it| &it.uuid);
-    uuid.split('-').next().unwrap_or_default()
+    heliofs_proto::lineage::origin(uuid)
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -149,10 +149,12 @@ async fn recover_all(
     let mut in_use = cluster.list_volumes().await?;
     in_use.retain(|volume| !volume.is_left_over() && !volume.is_drill());
     let is_backed_up = |it: &v1::Volume| backups.volumes.iter().any(|of| is_same(it, &of.volume));
-    // A cluster with volumes has its own admins, who decide which tokens it accepts.
-    let mut with_shared = in_use.is_empty();
+    // A cluster with volumes of its own has its own admins, who decide which tokens it accepts. Mirrors
+    // do not count, because the flags of a rebuilt region bring them back by themselves.
+    let is_own = |it: &&v1::Volume| it.mirror.as_ref().is_none_or(|of| of.was_handed_over());
+    let mut with_shared = !in_use.iter().any(|it| is_own(&it));
     let is_drill = options.mode == LoadMode::Drill;
-    if !in_use.iter().all(is_backed_up) && !is_drill && !in_place {
+    if !in_use.iter().filter(is_own).all(is_backed_up) && !is_drill && !in_place {
         progress.note(
             "note: the cluster has other volumes, so only the volumes' own tokens are restored",
         );

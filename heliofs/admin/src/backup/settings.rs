@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use blockstore::object::create_bucket;
+use blockstore::object::marker::MARKER_NAME;
 use blockstore::{Bucket, KeyOpener, StoreError, VolumeKey};
 use heliofs_backup::lineage::evidence;
+use heliofs_proto::lineage::{self, Relation};
 use heliofs_proto::v1::{self, StorageConfig, change_backup_request::Change};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 
 use super::state::{BackupInfo, State, fetch, has_problem, is_on, no_backup, wait_for};
 use crate::volume::format::BucketLocation;
-use crate::volume::storage::{ServerSideEncryption, WriteSettings, store_options};
+use crate::volume::storage::{ServerSideEncryption, store_options};
 use crate::volume::{Lazy, guard, lookup, required_key};
 
 /// The default retention period, and the default time between two verifications.
@@ -166,10 +168,8 @@ pub(super) fn volume_key(
 /// Marks the volume's prefix in a separate bucket. For the volume's own bucket, the result is empty.
 async fn claim(volume: &v1::Volume, store: StorageConfig, sets_sse: bool) -> Result<StorageConfig> {
     let own = volume.storage.clone().unwrap_or_default();
-    // The uuid of a replica bucket begins with its source's, so all regions agree on this.
-    let origin = format!("{}-backup", own.uuid.split('-').next().unwrap_or_default());
     let store = StorageConfig {
-        uuid: format!("{origin}-{:08x}", rand::random::<u32>()),
+        uuid: lineage::backup_uuid(&own.uuid, rand::random()),
         ..store
     };
     create_bucket(&store, &store_options()).await?;
@@ -186,15 +186,15 @@ async fn claim(volume: &v1::Volume, store: StorageConfig, sets_sse: bool) -> Res
     match bucket.owner().await? {
         Some(owner) if owner == own.uuid && sets_sse => return Err(needs_separate_bucket()),
         Some(owner) if owner == own.uuid => return Ok(StorageConfig::default()),
-        Some(uuid) if uuid.starts_with(&origin) => {
-            if sets_sse {
-                WriteSettings::expect_accepted(&bucket).await?;
-            }
+        Some(uuid) if Relation::of(&uuid, &own.uuid) == Relation::Backup => {
+            crate::volume::storage::qualify(&bucket, &store).await?;
             return Ok(StorageConfig { uuid, ..store });
         }
-        None if bucket.list("").await?.is_empty() => {}
+        // An interrupted or rejected command may have left a probe.
+        None if (bucket.list("").await?.iter()).all(|it| it.0.starts_with(MARKER_NAME)) => {}
         _ => return Err(taken()),
     }
+    crate::volume::storage::qualify(&bucket, &store).await?;
     match bucket.claim_marker(&store.uuid).await {
         Err(StoreError::AlreadyExists { .. }) => Err(taken()),
         claimed => Ok(claimed.map(|()| store.clone())?),

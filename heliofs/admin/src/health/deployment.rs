@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, MirrorState, TokenKind};
 use meta_client::MetaUrl;
 
@@ -284,20 +285,20 @@ impl<X> Mirror<'_, X> {
             return (Level::Unknown, "not visible");
         };
         let is_late = self.volume.lag().is_some_and(|lag| lag > LAG_MAX);
-        match status.doing.as_str() {
+        match status.doing() {
             _ if self.of.state() == MirrorState::Stopped => (Level::Critical, "stopped"),
-            "following" if is_late => (Level::Warning, "behind"),
-            "following" => (Level::Ok, "following"),
-            "catching-up" => (Level::Warning, "catching up"),
-            "starting" => (Level::Warning, "starting"),
-            "waiting" => (Level::Warning, "waiting"),
-            "loading" => (Level::Warning, "loading"),
-            "paused" => (Level::Warning, "paused"),
-            "retrying" => (Level::Critical, "retrying"),
-            "cut-off" => (Level::Critical, "partitioned"),
-            "refused" => (Level::Critical, "rejected"),
-            "stopped" => (Level::Critical, "stopped"),
-            "upgrade" => (Level::Critical, "needs an upgrade"),
+            Doing::Following if is_late => (Level::Warning, "behind"),
+            Doing::Following => (Level::Ok, "following"),
+            Doing::CatchingUp => (Level::Warning, "catching up"),
+            Doing::Starting => (Level::Warning, "starting"),
+            Doing::Waiting => (Level::Warning, "waiting"),
+            Doing::Loading => (Level::Warning, "loading"),
+            Doing::Paused => (Level::Warning, "paused"),
+            Doing::Retrying => (Level::Critical, "retrying"),
+            Doing::CutOff => (Level::Critical, "partitioned"),
+            Doing::Refused => (Level::Critical, "rejected"),
+            Doing::Stopped => (Level::Critical, "stopped"),
+            Doing::Upgrade => (Level::Critical, "needs an upgrade"),
             // A later release may have more states, and none of them is "following".
             _ => (Level::Warning, "not following"),
         }
@@ -309,7 +310,9 @@ impl<X> Mirror<'_, X> {
             return 0;
         };
         // The two clusters are polled at different moments, which matters only if the mirror moves.
-        let source = self.source_volume().filter(|_| status.doing != "following");
+        let source = self
+            .source_volume()
+            .filter(|_| status.doing() != Doing::Following);
         let applied = self.volume.position.seq;
         let seen = source.map_or(0, |it| it.position.seq.saturating_sub(applied));
         seen.max(status.lag_entries)

@@ -69,6 +69,8 @@ pub struct Node {
     pub is_leader: bool,
     pub build: String,
     pub entries_behind: u64,
+    /// It has not stored what the leader had committed, although it was given time for that.
+    pub lacks_commits: bool,
     /// How long the leader has not heard from it.
     pub silent_ms: u64,
     pub fatal: Option<String>,
@@ -108,6 +110,7 @@ pub struct Volume {
     /// With `id`, it identifies the volume in all regions.
     pub origin: String,
     pub bucket: String,
+    pub bucket_uuid: String,
     /// The other region's bucket, from which objects are copied.
     pub second_bucket: Option<String>,
     pub position: Position,
@@ -164,22 +167,13 @@ impl Volume {
     /// The former source's bucket, if the volume was promoted before all objects were copied.
     pub fn needs_second_bucket(&self) -> Option<&str> {
         let copies = self.replication.as_ref()?.copies.as_ref()?;
-        let is_filling = copies.first_walk || copies.pending_segments > 0;
         let bucket = self.second_bucket.as_deref();
-        bucket.filter(|_| is_filling && self.mirror_of.is_none())
+        bucket.filter(|_| copies.is_filling() && self.mirror_of.is_none())
     }
 
     /// How old a mirror's metadata is at most. `None` if its leader cannot tell.
     pub fn lag(&self) -> Option<Duration> {
-        let status = self.follows().and(self.replication.as_ref())?;
-        let lag = status.lag_ms.max(status.contact_ms?);
-        // A leader that has received no changelog yet reports a lag of zero.
-        let is_measured = match status.doing.as_str() {
-            "following" | "paused" | "cut-off" => true,
-            "starting" | "loading" => false,
-            _ => status.lag_ms >= 1000,
-        };
-        is_measured.then(|| Duration::from_millis(lag))
+        self.follows().and(self.replication.as_ref())?.lag()
     }
 }
 
@@ -234,6 +228,7 @@ pub struct Slot {
     pub applied: Position,
     pub complete: Position,
     pub silent_ms: u64,
+    pub needs_space: bool,
 }
 
 #[derive(Clone)]

@@ -2,6 +2,7 @@
 
 mod backup;
 mod buckets;
+mod replicas;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -133,6 +134,10 @@ impl Observer {
         let Some(leader) = nodes::leader(answers) else {
             return now;
         };
+        let lagging = replicas::lagging(&self.cluster, leader, answers).await;
+        for node in Arc::make_mut(&mut now.nodes) {
+            node.lacks_commits = node.id.is_some_and(|id| lagging.contains(&id));
+        }
         // Nodes of separate clusters may have the same id.
         let mut leaders = now.nodes.iter().filter(|it| it.is_leader);
         let address = leaders.find(|it| it.cluster_id == Some(leader.cluster_id));
@@ -206,6 +211,7 @@ fn node_list(answers: &[NodeAnswer], before: &[Node]) -> Vec<Node> {
                 cluster_id: state.cluster_id,
                 build: state.build.clone(),
                 entries_behind: state.entries_behind.unwrap_or(0),
+                lacks_commits: false,
                 silent_ms: state.heard_ms_ago.filter(|_| !is_leader).unwrap_or(0),
                 fatal: state.fatal.clone(),
                 disk_nearly_full: state.short_of_room,
@@ -369,7 +375,10 @@ fn volume(
         .filter(|it| it.slot.volume == info.name && !it.slot.holds_a_dump());
     let slots = slots.map(
         |SlotStatus {
-             slot, silent_ms, ..
+             slot,
+             silent_ms,
+             needs_space,
+             ..
          }| Slot {
             name: slot.mirror.clone(),
             cluster_id: u32::from_str_radix(&slot.cluster, 16).unwrap_or(0),
@@ -378,14 +387,15 @@ fn volume(
             applied: slot.applied,
             complete: slot.complete,
             silent_ms: *silent_ms,
+            needs_space: *needs_space,
         },
     );
     let mut volume = Volume {
         slots: slots.collect(),
         id: info.id,
         name: info.name,
-        // The uuid of a replica bucket is its source's, followed by a dash and a suffix.
-        origin: info.uuid.split('-').next().unwrap_or_default().to_owned(),
+        origin: heliofs_proto::lineage::origin(&info.uuid).to_owned(),
+        bucket_uuid: info.uuid.clone(),
         bucket: text::redact(&info.bucket),
         second_bucket: record.second.as_ref().map(|it| text::redact(&it.bucket)),
         position: info.position,

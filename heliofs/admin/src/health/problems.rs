@@ -8,7 +8,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use heliofs_proto::v1::{self, QuotaKind};
+use blockstore::StoreError;
+use heliofs_backup::lineage::Standing;
+use heliofs_proto::limits::MIRROR_SILENT_AFTER;
+use heliofs_proto::mirror::Doing;
+use heliofs_proto::v1::{self, MirrorState, QuotaKind};
 
 use crate::health::deployment::{Deployment, Mirror, Region};
 use crate::health::model::{BackupState, Client, Node, Reach, Volume, share};
@@ -16,7 +20,6 @@ use crate::health::{Command, Level, Problem, Subject, text};
 
 const ENTRIES_BEHIND_MAX: u64 = 10_000;
 const NODE_SILENT_MAX_MS: u64 = 5000;
-const SLOT_SILENT_MAX_MS: u64 = 60_000;
 const CLIENT_SILENT_MAX_MS: u64 = 10_000;
 const COMPARISON_OVERDUE: Duration = Duration::from_secs(6 * 3600);
 pub const UNFLUSHED_MAX: Duration = Duration::from_secs(120);
@@ -253,6 +256,20 @@ fn node(list: &mut List, region: &Region, node: &Node) {
         list.add(Level::Warning, "node", format!("{who} is behind"))
             .detail(format!("It has yet to apply {entries} log entries."))
             .run("Watch it catch up", format!("raft status {meta}"));
+    } else if node.lacks_commits {
+        let problem = list.add(Level::Warning, "node", format!("{who} is behind"));
+        problem
+            .detail("It lacks committed log entries, so it cannot stand in for another node.")
+            .run("Watch it catch up", format!("raft status {meta}"));
+        remove(problem, "If it does not, replace it");
+    } else if node.role == "learner" {
+        let (id, address) = (node.id.unwrap_or_default(), text::quote(&node.address));
+        list.add(Level::Warning, "node", format!("{who} does not vote"))
+            .detail("It cannot stand in for another node until it has been added in full.")
+            .run(
+                "Finish adding it",
+                format!("raft add {meta} {id} {address}"),
+            );
     }
     if node.disk_nearly_full {
         list.add(
@@ -299,12 +316,23 @@ fn role(list: &mut List, all: &Deployment, region: &Region, volume: &Volume) {
         .filter(|it| it.was_handed_over() && !it.drill);
     if let Some(of) = demoted.filter(|it| !it.demotion_reason.is_empty() || it.source.is_empty()) {
         let title = format!("{name} in {place} is read-only and follows no source");
-        list.add(Level::Critical, "demoted", title)
-            .detail(match of.demotion_reason.as_str() {
-                "" => "An unknown cluster has taken the volume over.".to_owned(),
-                reason => text::sentence(reason),
-            })
-            .run("Check it", format!("mirror status {meta}"));
+        let problem = list.add(Level::Critical, "demoted", title);
+        problem.detail(match of.demotion_reason.as_str() {
+            "" => "An unknown cluster has taken the volume over.".to_owned(),
+            reason => text::sentence(reason),
+        });
+        if Standing::says_behind(&of.demotion_reason) {
+            problem.run(
+                "Roll it forward",
+                format!("backup recover {meta} --in-place"),
+            );
+        } else {
+            // An address from the bucket is never suggested, because the command sends a token there.
+            problem.run(
+                "Make it a mirror of the cluster that writes it",
+                rejoin("SOURCE"),
+            );
+        }
     } else if let Some(of) = demoted {
         let successor = all.at(&of.source, region);
         let successor = successor.map_or_else(|| text::redact(&of.source), |it| it.name.clone());
@@ -432,9 +460,18 @@ fn backup(list: &mut List, region: &Region, volume: &Volume) {
             .problem
             .as_deref()
             .unwrap_or("recent changes cannot be restored");
-        list.add(Level::Warning, "backup", title)
+        let problem = list.add(Level::Warning, "backup", title);
+        problem
             .detail(text::sentence(why))
             .run("See why", format!("backup status {meta}"));
+        if StoreError::tells_of_no_space(why) {
+            problem.detail += " Removing files frees no space meanwhile, because the backup retains the \
+                               data of the last moment that it can restore.";
+            problem.run(
+                "Only if you cannot enlarge the bucket, give up the backup to free that space",
+                format!("backup rm {meta}"),
+            );
+        }
     }
     if let Some((_, Some(error))) = &backup.verification {
         let title = format!("The backup of {name} failed its verification");
@@ -466,22 +503,47 @@ fn slots(list: &mut List, region: &Region, volume: &Volume) {
             list.add(Level::Warning, "slot", format!("{who} is paused"))
                 .detail("Its mirror receives no changes.")
                 .run("Resume it", format!("mirror resume {arguments}"));
-        } else if slot.silent_ms > SLOT_SILENT_MAX_MS {
+        } else if Duration::from_millis(slot.silent_ms) > MIRROR_SILENT_AFTER {
             let silence = text::millis(slot.silent_ms);
             list.add(Level::Warning, "slot", format!("{who} is silent"))
                 .detail(format!("Its mirror last reported {silence} ago. The slot retains log and deleted objects."))
                 .run("If the mirror is gone for good", delete);
+        } else if slot.needs_space {
+            list.add(Level::Warning, "slot", format!("{who} does not advance"))
+                .detail("Its mirror waits for free space on its metadata disks.")
+                .run(
+                    "Copy the mirror's backlog",
+                    format!("mirror worker MIRROR/{}", text::quote(&volume.name)),
+                );
         }
     }
 }
 
 fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
     let (level, state) = mirror.state();
+    let (name, meta) = (&mirror.volume.name, mirror.region.meta_of(mirror.volume));
+    let (place, source) = (&mirror.region.name, mirror.source_name());
+    if level == Level::Ok && status.lacks_writer {
+        list.add(
+            Level::Critical,
+            "no-writer",
+            format!("No region accepts writes to {name}"),
+        )
+        .detail(format!(
+            "{source} has handed it over, and that promotion has not finished."
+        ))
+        .run(
+            "If it was meant for this mirror, finish it",
+            format!("mirror promote {meta}"),
+        );
+    }
     if matches!(level, Level::Ok | Level::Unknown) {
         return;
     }
-    let (name, meta) = (&mirror.volume.name, mirror.region.meta_of(mirror.volume));
-    let (place, source) = (&mirror.region.name, mirror.source_name());
+    let doing = match mirror.of.state() {
+        MirrorState::Stopped => Doing::Stopped,
+        _ => status.doing(),
+    };
     let source_meta = match (
         mirror.source,
         mirror.of.source.parse::<meta_client::MetaUrl>(),
@@ -490,10 +552,10 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
         (None, Ok(url)) => text::quote(&format!("helio://{}", url.peers.join(","))),
         (None, Err(_)) => "SOURCE".to_owned(),
     };
-    let title = match state {
-        "partitioned" => format!("The mirror of {name} in {place} is partitioned from {source}"),
-        "rejected" => format!("The mirror of {name} in {place} cannot follow {source}"),
-        "needs an upgrade" => format!("The mirror of {name} in {place} needs an upgrade"),
+    let title = match doing {
+        Doing::CutOff => format!("The mirror of {name} in {place} is partitioned from {source}"),
+        Doing::Refused => format!("The mirror of {name} in {place} cannot follow {source}"),
+        Doing::Upgrade => format!("The mirror of {name} in {place} needs an upgrade"),
         _ => format!("The mirror of {name} in {place} is {state}"),
     };
     let why = match status.detail.as_str() {
@@ -507,17 +569,21 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
     let problem = list.add(level, "mirror", title);
     problem.detail(format!("{why} {lag}").trim_start());
     let (theirs, slot) = (text::quote(&mirror.of.volume), text::quote(&mirror.of.slot));
-    match state {
-        "paused" => problem.run(
+    match doing {
+        Doing::Paused => problem.run(
             "Resume it",
             format!("mirror resume {source_meta} {theirs} {slot}"),
         ),
-        "stopped" => problem.run("Load a fresh copy", format!("mirror reload {meta}")),
-        "rejected" if status.detail.contains("token") => problem.run(
+        Doing::Stopped => problem.run("Load a fresh copy", format!("mirror reload {meta}")),
+        Doing::Refused if status.detail.contains("token") => problem.run(
             "Create a token for the mirror's --mirror-token-file",
             format!("admin create token {source_meta} {theirs} --for replication"),
         ),
-        "partitioned" => problem
+        Doing::Refused if status.detail.contains("mirror reload") => problem.run(
+            "After you have copied the files that only this mirror has, accept the source's history",
+            format!("mirror reload {meta}"),
+        ),
+        Doing::CutOff => problem
             .run(
                 "Check the source from the mirror's hosts",
                 format!("raft status {source_meta}"),

@@ -1,19 +1,19 @@
 //! Gives a mirror a replica bucket, into which the source's objects are copied.
 
+mod claim;
+
+use blockstore::Bucket;
 use blockstore::object::backend::layout::{Layout, PLACEHOLDER};
-use blockstore::object::backend::writing;
-use blockstore::{Bucket, Kind, StoreError};
-use bytes::Bytes;
+use heliofs_proto::lineage;
 use heliofs_proto::v1::{BucketCredentials, SetBucketRequest, StorageConfig};
-use heliofs_sdk::internal::{Target, While, units};
+use heliofs_sdk::internal::{Target, While};
 use heliofs_sdk::{Error, Result};
-use meta_client::Cluster;
 use serde::Serialize;
 
-use crate::volume::LazyCredentials;
-use crate::volume::guard::{self, Authority, Prefix};
+use self::claim::Claim;
 use crate::volume::lookup::prefix;
 use crate::volume::storage::{StorageKind, WriteSettings, store_options};
+use crate::volume::{LazyCredentials, guard};
 
 /// What to change.
 #[derive(Clone, Debug, Default)]
@@ -60,13 +60,13 @@ pub struct Configured {
 }
 
 /// Sets the replica bucket of the mirror `target`, or changes how it is filled. A bucket that does
-/// not exist is created.
+/// not exist is created. One that a lost region of this volume has left is adopted with its objects.
 ///
 /// # Errors
 ///
 /// The options change nothing, the caller is not an admin, or `target` is not a mirror. The bucket
-/// is rejected if it is the source bucket, or if it holds another volume and [`Options::force`] is
-/// not set.
+/// is rejected if it is the source bucket or another region's, if it fails the probe, or if it holds
+/// another volume and [`Options::force`] is not set.
 pub async fn configure(target: &Target, options: &Options) -> Result<Configured> {
     if options.bucket.is_none() && options.copy_limit.is_none() && !options.retry {
         return Err(Error::usage("nothing to change").hint(
@@ -140,33 +140,23 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
             WriteSettings::expect_supported_at(version, &own)?;
             // The same whenever this bucket is asked for, and never the source's or another bucket's.
             let place = crc32fast::hash(format!("{} {}", own.storage, own.bucket).as_bytes());
-            let uuid = format!("{}-{:08x}-{place:08x}", source.uuid, status.cluster_id);
+            let uuid = lineage::replica_uuid(&source.uuid, status.cluster_id, place);
             if let Some(known) = known.filter(|it| volume.mirror.is_none() && it.uuid != uuid) {
                 expect_same_bucket(&own, &prefix, &known.uuid).await?;
             }
             blockstore::object::create_bucket(&own, &store_options()).await?;
-            let there = Bucket::open(&own, &prefix, &store_options())?;
-            let uuid = match known {
-                Some(known) if is_marked(&there, &known.uuid).await? => known.uuid.clone(),
-                _ => {
-                    // It is known, and its marker is gone: so may be the rest.
-                    emptied = known.is_some_and(|known| known.uuid == uuid);
-                    claim(
-                        authority,
-                        &target.cluster,
-                        &there,
-                        &uuid,
-                        &source,
-                        &own.bucket,
-                        options.force,
-                    )
-                    .await?;
-                    uuid
-                }
+            let claim = Claim {
+                authority,
+                target,
+                volume: &volume,
+                source: &source,
+                own: &own,
+                new_uuid: &uuid,
+                force: options.force,
             };
-            if writing::is_set(&own) {
-                WriteSettings::expect_accepted(&there).await?;
-            }
+            let claimed = Box::pin(claim.run()).await?;
+            emptied = claimed.is_new && known.is_some_and(|known| known.uuid == claimed.uuid);
+            let uuid = claimed.uuid;
             let own = StorageConfig { uuid, ..own };
             Some(match known {
                 Some(known) => WriteSettings::for_update(own, known),
@@ -201,73 +191,4 @@ async fn expect_same_bucket(place: &StorageConfig, prefix: &str, uuid: &str) -> 
         let why = "the volume is written here: its objects can't move to another bucket";
         Error::new(format!("{why} ({error})")).hint("use `heliofs config --bucket`")
     })
-}
-
-/// Whether the marker names `uuid`. A bucket that does not respond is an error, not a "no".
-async fn is_marked(bucket: &Bucket, uuid: &str) -> Result<bool> {
-    match bucket.check_marker(uuid).await {
-        Err(error) if matches!(error.kind(), Kind::Unavailable | Kind::Retry) => Err(error.into()),
-        checked => Ok(checked.is_ok()),
-    }
-}
-
-/// Makes the bucket's prefix this mirror's. One that was filled in advance, by a copy of the source's objects, is fine.
-async fn claim(
-    authority: Authority,
-    cluster: &Cluster,
-    bucket: &Bucket,
-    uuid: &str,
-    source: &StorageConfig,
-    place: &str,
-    force: bool,
-) -> Result<()> {
-    let prefix = bucket.volume_name();
-    match bucket.claim_marker(uuid).await {
-        Ok(()) => return Ok(()),
-        Err(StoreError::AlreadyExists { .. }) => {}
-        Err(error) => return Err(error.into()),
-    }
-    if is_marked(bucket, &source.uuid).await? {
-        if is_same(bucket, source, prefix).await? {
-            return Err(Error::new(format!("{place} is the source's bucket"))
-                .hint("the replica bucket must be a different bucket, in the mirror's region"));
-        }
-        bucket.release_marker(&source.uuid).await?;
-        return Ok(bucket.claim_marker(uuid).await?);
-    }
-    if force {
-        if let Prefix::Used(old) = guard::inspect(authority, cluster, bucket).await? {
-            old.delete_all().await?;
-        }
-        return Ok(bucket.claim_marker(uuid).await?);
-    }
-    Err(Error::new(format!(
-        "the bucket holds data of another volume `{prefix}`"
-    ))
-    .hint("choose another bucket; if that volume no longer exists, --force deletes its data"))
-}
-
-/// Whether what is put into the bucket appears in the source's.
-async fn is_same(bucket: &Bucket, source: &StorageConfig, prefix: &str) -> Result<bool> {
-    let source = Bucket::open(source, prefix, &store_options())?;
-    // A wrong address of the source would make its own bucket look like a copy.
-    source.check_owner().await?;
-    for (ours, theirs) in bucket.shards().into_iter().zip(source.shards()) {
-        if appears_in(&ours, &theirs).await? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-async fn appears_in(bucket: &Bucket, source: &Bucket) -> Result<bool> {
-    let name = format!("probe-{}", units::random_hex());
-    bucket.put(&name, Bytes::from_static(b"probe")).await?;
-    let seen = source.get(&name).await;
-    bucket.delete(&name).await?;
-    match seen {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == Kind::NotFound => Ok(false),
-        Err(error) => Err(error.into()),
-    }
 }

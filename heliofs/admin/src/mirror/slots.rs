@@ -50,6 +50,8 @@ pub struct SlotStatus {
     pub log_bytes: u64,
     /// Milliseconds since the mirror last reported.
     pub silent_ms: u64,
+    /// Whether the mirror applies nothing until its metadata disks have more free space.
+    pub needs_space: bool,
 }
 
 /// What to do with a slot.
@@ -128,6 +130,7 @@ pub async fn list(cluster: &Cluster, volume: Option<&str>) -> Result<Vec<SlotSta
         head: position(status.head),
         log_bytes: status.log_bytes,
         silent_ms: status.silent_ms,
+        needs_space: status.needs_space,
     });
     Ok(slots.collect())
 }

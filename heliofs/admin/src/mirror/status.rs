@@ -4,7 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use heliofs_proto::ids::Position;
-use heliofs_proto::v1;
+use heliofs_proto::mirror::Doing;
+use heliofs_proto::{lineage, v1};
 use heliofs_sdk::Result;
 use heliofs_sdk::internal::Target;
 use meta_client::Cluster;
@@ -63,6 +64,9 @@ pub struct Mirror {
     pub lag_entries: u64,
     /// The replication lag in milliseconds. It grows while the source is unreachable.
     pub lag_ms: u64,
+    /// Whether the leader has measured the lag. If not, `lag_ms` is the age of the last change that
+    /// the mirror has, and `lag_entries` is only a lower bound.
+    pub lag_known: bool,
     /// Milliseconds since the last contact with the source, if there was any.
     pub contact_ms: Option<u64>,
     /// The source node that it reads from.
@@ -92,6 +96,8 @@ pub struct Mirror {
     pub loading: bool,
     /// The replica bucket. `None` if it shares the source bucket.
     pub bucket: Option<ReplicaBucket>,
+    /// Whether the other region's bucket is no longer needed here.
+    pub source_bucket_retired: bool,
     /// How many copy tasks are in progress.
     pub copies_leased: u64,
     /// How many clients are working on them.
@@ -221,9 +227,7 @@ pub async fn status(cluster: &Cluster, volume: Option<&str>) -> Result<Vec<Mirro
     let absent = report.unmirrored.into_iter().map(|it| {
         let status = v1::MirrorStatus {
             name: it.name,
-            doing: "unmirrored".to_owned(),
-            detail: it.why,
-            ..v1::MirrorStatus::default()
+            ..v1::MirrorStatus::of(Doing::Unmirrored, it.why)
         };
         Mirror {
             state: State::Unmirrored,
@@ -298,8 +302,13 @@ async fn corruption(cluster: &Cluster) -> Vec<(u32, Corruption)> {
 
 impl Mirror {
     fn new(status: v1::MirrorStatus, rotten: Vec<Corruption>) -> Self {
+        let lag_known = status.lag().is_some() || status.doing() == Doing::Promoted;
+        let source_bucket_retired = (status.copies.as_ref())
+            .is_some_and(|copies| lineage::is_retired(status.mirror.as_ref(), copies));
         let mirror = status.mirror.unwrap_or_default();
         Self {
+            lag_known,
+            source_bucket_retired,
             volume: status.name,
             state: match mirror.state() {
                 v1::MirrorState::Loading => State::Loading,

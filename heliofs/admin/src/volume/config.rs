@@ -192,7 +192,7 @@ pub async fn configure(
     if changes_writing && writing::is_set(&storage) {
         let bucket = Bucket::open(&storage, prefix(&volume), &StoreOptions::default())?;
         bucket.check_owner().await?;
-        WriteSettings::expect_accepted(&bucket).await?;
+        super::storage::qualify(&bucket, &storage).await?;
     }
     if affects_readers {
         read_only_credentials::check(&volume, &storage).await?;

@@ -222,6 +222,7 @@ async fn make(
     if let Some(fence) = &fence {
         fencing::known_by_all(cluster, fence).await?;
         settings.core_level = settings.core_level.max(fencing::feature_version(fence));
+        fencing::qualify(fence, name, settings.core_level).await?;
     }
     let volume = VolumeCreate {
         name: name.to_owned(),
@@ -342,9 +343,7 @@ async fn create_in(
         Prefix::Used(_) => return Err(used_prefix(&volume.name)),
         Prefix::Free => None,
     };
-    if writing::is_set(&storage) {
-        WriteSettings::expect_accepted(&bucket).await?;
-    }
+    super::storage::qualify(&bucket, &storage).await?;
     if let Some(old) = old {
         return take_over(cluster, volume, &bucket, old).await;
     }
@@ -408,6 +407,6 @@ fn used_prefix(name: &str) -> Error {
             "choose another name or bucket. If that volume's cluster is lost, recover it with \
          `heliofs backup recover` (from its backup), `heliofs raft recover` (from a node's disk), \
          `heliofs mirror promote` (from a mirror) or \
-         `heliofs load` (from a dump). --force permanently deletes its data",
+         `heliofs load` (from a dump)",
         )
 }

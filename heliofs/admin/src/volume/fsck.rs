@@ -268,6 +268,16 @@ impl Run<'_> {
         if let Some(repair) = &self.options.repair
             && !damaged.is_empty()
         {
+            if findings
+                .damages
+                .iter()
+                .any(|it| it.is_archived() && !it.healed)
+            {
+                self.progress.note(
+                    "warning: nothing is repaired while objects are archived; restore them, and repeat the command",
+                );
+                return findings.into_report(self.session, self.prefix).await;
+            }
             let repairing = self.repair(repair, &damaged, &mut findings);
             self.interrupt.unless_stopped(repairing).await?;
         }

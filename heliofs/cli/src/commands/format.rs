@@ -113,7 +113,11 @@ impl Options {
             return Ok(Location::BlockStore(name.clone()));
         }
         let named = self.bucket.as_deref().unwrap_or_default();
-        let kind = Storage::infer_new(self.storage, named, self.keys.given())?;
+        let kind = Storage::infer_new(
+            self.storage,
+            named,
+            self.keys.given() || !self.region.is_empty(),
+        )?;
         let credentials = credentials(self.keys.find_for(kind)?);
         let address = match (self.storage.unwrap_or(Storage::File), &self.bucket) {
             (_, Some(bucket)) => bucket.clone(),

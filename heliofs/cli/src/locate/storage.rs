@@ -49,6 +49,7 @@ impl Storage {
 
     /// As [`Storage::infer`], for commands that create a directory by default. `s3.example/data` is
     /// a valid new directory, so it only gets a warning, unless credentials show that it is a URL.
+    /// `has_keys` says whether flags have given credentials or a region.
     pub(crate) fn infer_new(
         given: Option<Self>,
         address: &str,
@@ -66,6 +67,14 @@ impl Storage {
                 return Err(Failure::usage(why).hint(hint));
             }
             eprintln!("warning: `{first}` is taken for a new local directory; {hint}");
+        }
+        if is_bare && has_keys && !address.is_empty() {
+            let why = format!(
+                "`{address}` would be a local directory, which has no credentials or region"
+            );
+            return Err(Failure::usage(why).hint(
+                "add --storage s3, azure or gcs for a bucket of that name, or --storage file for a directory",
+            ));
         }
         Ok(Self::infer(given, address, Self::File))
     }
@@ -293,11 +302,21 @@ mod tests {
 
     #[test]
     fn a_host_name_with_credentials_is_not_taken_for_a_directory() {
-        for address in ["s3.example/data", "data.s3.example", "127.0.0.1/data"] {
+        for address in [
+            "s3.example/data",
+            "data.s3.example",
+            "127.0.0.1/data",
+            "data",
+        ] {
             assert!(Storage::infer_new(None, address, true).is_err());
             assert!(Storage::infer_new(Some(Storage::File), address, true).is_ok());
         }
-        for address in ["", "data/v1.0", "./s3.example/data", "https://s3.example/b"] {
+        for address in [
+            "",
+            "./data/v1.0",
+            "./s3.example/data",
+            "https://s3.example/b",
+        ] {
             assert!(Storage::infer_new(None, address, true).is_ok(), "{address}");
         }
     }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::{Bucket, CopyNews, SegmentStore, StoreError, StoreOptions};
+use blockstore::{Bucket, CopyNews, SegmentStore, StoreOptions};
 use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::lineage::Relation;
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{StorageConfig, Welcome};
 use heliofs_vfs::fs::Fs;
@@ -124,26 +125,31 @@ pub fn open(
 /// Whoever is to be served does not wait longer than this for a source region that may be gone.
 const SECOND_WITHIN: Duration = Duration::from_secs(3);
 
-/// Whether the second bucket is the source's. One that can't be asked now, or was emptied, may be: copiers ask again before they
-/// believe that it lacks something.
+/// Catches a wrong address of the source bucket. One that can't be asked now, or was emptied, may be
+/// right: copiers ask again before they believe that it lacks something.
+///
+/// The recorded address of a former source's bucket is not checked, because its owner is free to
+/// reuse it once it is retired. Reads verify that each object is of this volume.
 ///
 /// Errors: it is another volume's.
-pub async fn check_second(bucket: &Bucket, uuid: &str) -> Result {
-    match tokio::time::timeout(SECOND_WITHIN, bucket.check_marker(uuid)).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error @ StoreError::AlreadyExists { .. })) => Err(Error::new(format!(
-            "the source bucket belongs to another volume: {error}"
-        ))
-        .hint("--bucket2 sets the address of the source bucket from this machine")),
-        Ok(Err(error)) => {
-            tracing::warn!(%error, "cannot read the source bucket at the moment");
-            Ok(())
-        }
-        Err(_) => {
-            tracing::warn!("the source bucket does not respond at the moment");
-            Ok(())
-        }
+pub async fn check_second(welcome: &Welcome, bucket: &Bucket, second: &StorageConfig) -> Result {
+    let is_recorded = (welcome.second.as_ref()).is_some_and(|it| it.bucket == second.bucket);
+    if is_recorded && !welcome.mirror {
+        return Ok(());
     }
+    match tokio::time::timeout(SECOND_WITHIN, bucket.owner()).await {
+        Ok(Ok(Some(owner))) if Relation::of(&owner, &second.uuid) != Relation::Data => {
+            return Err(Error::new(format!(
+                "the source bucket belongs to another volume, which has the uuid {owner}"
+            ))
+            .hint("--bucket2 sets the address of the source bucket from this machine"));
+        }
+        Ok(Ok(Some(_))) => {}
+        Ok(Ok(None)) => tracing::warn!("the source bucket has no marker of the volume"),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot read the source bucket at the moment"),
+        Err(_) => tracing::warn!("the source bucket does not respond at the moment"),
+    }
+    Ok(())
 }
 
 /// Starts the copier of a mount, and its checks of both buckets every `interval` unless that is 0, until `stop`.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use heliofs_proto::error::FsError;
-use heliofs_proto::ids::{Ino, SegmentId, SessionId};
-use heliofs_proto::limits::{SEGMENTS_ALLOCATE_MAX, SEGMENTS_PER_BLOCK};
+use heliofs_proto::ids::{Ino, SegmentId, SessionId, UnixNanos};
+use heliofs_proto::limits::{CORE_LEVEL_REGIONS, SEGMENTS_ALLOCATE_MAX, SEGMENTS_PER_BLOCK};
 use heliofs_proto::v1;
 
 use super::charge::Charges;
@@ -18,6 +18,26 @@ use crate::txn::{OpResult, Txn};
 use crate::view::View;
 use crate::{inline, keys};
 
+/// IDs follow the clock from the beginning of 2026 on, in nanoseconds since 1970.
+const CLOCK_START: i64 = 1_767_225_600 * 1_000_000_000;
+
+/// Each ID stands for this many nanoseconds. That allows 65,000 new objects per second, which is more
+/// than a cluster can commit, and half of the IDs last for 68 years.
+const NANOS_PER_ID: u64 = 15_259;
+
+/// A clock that is set far ahead must leave the other half of the IDs.
+const CLOCK_IDS_END: u64 = 1 << 47;
+
+/// The lowest ID that is given out at `time`.
+///
+/// A cluster whose disks were restored from an image has forgotten the IDs that it gave out since,
+/// but caches and mirrors have not. The clock is the one thing that the image does not turn back.
+fn lowest_id(time: UnixNanos) -> u64 {
+    let elapsed = time.0.saturating_sub(CLOCK_START).max(0).unsigned_abs();
+    let lowest = (elapsed / NANOS_PER_ID).min(CLOCK_IDS_END);
+    lowest.next_multiple_of(SEGMENTS_PER_BLOCK)
+}
+
 /// Gives the session consecutive fresh ids in whole blocks; `value` is the first.
 ///
 /// Refused: `INVALID` for the system session and for a count that is no multiple of the block or too large; `NO_SPACE` when all
@@ -28,8 +48,12 @@ pub(crate) fn allocate<V: View>(txn: &mut Txn<V>, op: &v1::SegmentsAllocate) -> 
     if !whole || op.count > SEGMENTS_ALLOCATE_MAX || txn.session == SessionId::SYSTEM {
         return Err(FsError::Invalid.into());
     }
-    let epoch = txn.epoch();
+    let (epoch, time) = (txn.epoch(), txn.time);
+    let follows_clock = txn.core_level >= CORE_LEVEL_REGIONS;
     let counters = txn.counters()?;
+    if follows_clock {
+        counters.next_segment = counters.next_segment.max(lowest_id(time));
+    }
     // Block 0 is left out: id 0 means inline data.
     let first = counters.next_segment.max(SEGMENTS_PER_BLOCK);
     let end = first + count;

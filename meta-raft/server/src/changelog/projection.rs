@@ -26,6 +26,8 @@ pub(super) struct Projection {
     /// Of the last command.
     time: UnixNanos,
     after: Position,
+    /// Of the last command that was met up to `after`.
+    time_at_after: UnixNanos,
     /// The volume is a mirror here: what is replayed counts, and commands don't.
     mirrored: bool,
     pub(super) destroyed: bool,
@@ -48,6 +50,7 @@ impl Projection {
             next,
             time: place.time_before,
             after,
+            time_at_after: place.time_before,
             mirrored: place.mirrored,
             destroyed: false,
             loaded: 0,
@@ -66,6 +69,20 @@ impl Projection {
     /// The last command met, or that which the reader has.
     pub(super) fn last(&self) -> Position {
         self.met().max(self.after)
+    }
+
+    /// Fails if the reader's last entry, which was committed at `theirs`, is not the one that has its
+    /// position here. A volume whose disks were rolled back uses positions a second time.
+    pub(super) fn expect_history(&self, theirs: UnixNanos) -> Result<(), Status> {
+        // A deferred operation can put the volume's time that far ahead of the entries' times.
+        let latest = theirs.0.saturating_add(meta_core::limits::CHANGE_AHEAD_MAX);
+        if theirs.0 == 0 || self.time_at_after.0 <= latest {
+            return Ok(());
+        }
+        Err(Status::aborted(format!(
+            "the volume has another change at position {}, as if its disks were rolled back",
+            self.after
+        )))
     }
 
     pub(super) fn entry(&mut self, entry: &Entry, found: &mut Found) -> Result<(), Status> {
@@ -164,6 +181,8 @@ impl Projection {
                 },
                 command: Some(command),
             });
+        } else {
+            self.time_at_after = self.time;
         }
         self.next = self.next.next();
     }

@@ -9,7 +9,7 @@ use heliofs_proto::ids::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::admin::RaftAdmin;
-use crate::room::{Voter, must_shut};
+use crate::room::{Voter, must_shut, quorum_spare};
 use crate::sessions::Context;
 
 /// A fast disk fills its reserve in no less.
@@ -22,8 +22,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Between two tries to hand over the lead.
 const TRANSFER_EVERY: Duration = Duration::from_secs(30);
 
-/// What is known of another node: whether it is short of room, and when it said so.
-type Others = BTreeMap<u64, (bool, Instant)>;
+/// What is known of another node's disk, and when it said so.
+type Others = BTreeMap<u64, (Voter, Instant)>;
 
 /// Until cancelled.
 pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: CancellationToken) {
@@ -48,6 +48,7 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
         if ctx.leadership.borrow().leading().is_none() {
             others.clear();
             ctx.room.set_shut(false);
+            ctx.room.set_quorum_spare(None);
             ctx.hub.set_disk_short(ctx.room.is_short());
             continue;
         }
@@ -62,15 +63,17 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
             _ if *voter == me => Voter {
                 is_short: ctx.room.is_short(),
                 is_silent: false,
+                spare: Some(ctx.room.spare_bytes()),
             },
-            Some((is_short, heard)) => Voter {
-                is_short: *is_short,
+            Some((told, heard)) => Voter {
                 is_silent: heard.elapsed() > SILENCE_MAX,
+                ..*told
             },
             None => Voter::default(),
         };
         let all: Vec<Voter> = voters.keys().map(known).collect();
         let shut = must_shut(&all);
+        ctx.room.set_quorum_spare(quorum_spare(&all));
         let is_filling = all.iter().any(|it| it.is_short && !it.is_silent);
         ctx.hub.set_disk_short(shut || is_filling);
         if ctx.room.set_shut(shut) {
@@ -117,9 +120,16 @@ async fn ask(admin: &RaftAdmin, voters: &BTreeMap<u64, String>, others: &mut Oth
     });
     for (node, answer) in join_all(answers).await {
         // A node that is away is waited for from now on.
-        let known = others.entry(node).or_insert((false, Instant::now()));
+        let known = others
+            .entry(node)
+            .or_insert((Voter::default(), Instant::now()));
         if let Some(status) = answer.filter(|status| status.node == node) {
-            *known = (status.short_of_room, Instant::now());
+            let told = Voter {
+                is_short: status.short_of_room,
+                is_silent: false,
+                spare: status.spare_bytes,
+            };
+            *known = (told, Instant::now());
         }
     }
 }

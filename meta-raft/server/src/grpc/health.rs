@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::lineage;
 use heliofs_proto::v1::health_server::Health;
 use heliofs_proto::v1::{self, bucket_check::Role};
 use tonic::{Request, Response, Status};
@@ -60,15 +61,9 @@ impl Health for HealthService {
 impl HealthService {
     fn needed(&self, volume: &v1::Volume, has_stuck_client: bool) -> Result<Vec<Wanted>, Status> {
         let (state, id) = (&self.admin.ctx.state, VolumeId(volume.id));
-        // The bucket of a former source may be deleted once everything has been copied from it.
-        let follows = volume
-            .mirror
-            .as_ref()
-            .is_some_and(|it| !it.was_handed_over() && !it.drill);
-        let lacks_objects = state
-            .copy_state(id)
-            .is_some_and(|it| it.first_walk || it.pending_segments > 0);
-        let second = volume.second.clone().filter(|_| follows || lacks_objects);
+        let is_needed = |copies| !lineage::is_retired(volume.mirror.as_ref(), &copies);
+        let second = state.copy_state(id).is_some_and(is_needed);
+        let second = volume.second.clone().filter(|_| second);
         let has_backup = volume.mirror.is_none() && self.admin.retention(id)?.backup.is_some();
         let backup = state.backup(id).store.filter(|_| has_backup);
         let backup_fails = self

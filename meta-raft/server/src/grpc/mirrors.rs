@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use heliofs_proto::ids::{Position, SegmentId, SessionId, VolumeId};
+use heliofs_proto::ids::{Position, SegmentId, SessionId, UnixNanos, VolumeId};
+use heliofs_proto::mirror::{Doing, lag_estimate};
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, change_slot_request, local_command::Op, slot_change};
 use meta_core::{Corruption, query};
@@ -17,6 +18,7 @@ use super::checks::{Answer, internal, no_volume};
 use super::status;
 use crate::drivers::slots::bytes_from;
 use crate::proposer::LocalReply;
+use crate::regions;
 use crate::sessions::Context;
 use crate::sessions::hub::VolumeSessions;
 
@@ -114,6 +116,7 @@ impl AdminService {
                     head,
                     log_bytes: index.map_or(0, |index| bytes_from(&self.raft.log, index)),
                     silent_ms: u64::try_from((now - slot.reported) / 1_000_000).unwrap_or(0),
+                    needs_space: self.ctx.mirrors.needs_space(&slot),
                     slot: Some(slot),
                 });
             }
@@ -148,10 +151,11 @@ impl AdminService {
 
     pub(super) async fn slot_reported(&self, report: v1::SlotReport) -> Answer<v1::MirrorSlot> {
         let (volume, mirror) = (report.volume, report.name.clone());
-        let core_level = report.core_level;
+        let (core_level, needs_space) = (report.core_level, report.needs_space);
         match self.change(volume, Op::SlotReport(report)).await? {
             LocalReply::Slot(slot, _) => {
                 self.ctx.core_levels.reported(&slot, core_level);
+                self.ctx.mirrors.set_needs_space(&slot, needs_space);
                 let head = self.ctx.state.position(VolumeId(slot.volume));
                 let volume = self.ctx.state.volume(VolumeId(slot.volume));
                 Ok(Response::new(v1::MirrorSlot {
@@ -200,26 +204,26 @@ impl AdminService {
             if volume.mirror.is_none() && volume.second.is_none() {
                 return None;
             }
-            let said = |doing: &str, detail: &str| v1::MirrorStatus {
-                doing: doing.to_owned(),
-                detail: detail.to_owned(),
-                ..Default::default()
+            let (applied, time) = self.ctx.state.head(id).unwrap_or_default();
+            let unmeasured = |doing, detail: &str| v1::MirrorStatus {
+                lag_ms: lag_estimate(time, UnixNanos(now())).as_millis() as u64,
+                ..v1::MirrorStatus::of(doing, detail)
             };
             let told = match &volume.mirror {
-                Some(mirror) if mirror.drill => said("drill", &mirror.reason),
+                Some(mirror) if mirror.drill => unmeasured(Doing::Drill, &mirror.reason),
                 Some(mirror) if mirror.was_handed_over() && !mirror.reload => {
-                    said("handed-over", &mirror.reason)
+                    unmeasured(Doing::HandedOver, &mirror.reason)
                 }
                 Some(_) => self.ctx.mirrors.status(id).unwrap_or_else(|| {
-                    said(
-                        "starting",
-                        "no node follows it yet: that needs --mirror-of or `heliofs mirror rejoin`",
+                    unmeasured(
+                        Doing::Starting,
+                        "the leader has not found it at a source yet; if that lasts, check \
+                         --mirror-of, or name the source with `heliofs mirror rejoin`",
                     )
                 }),
                 // It is written here, and its bucket may still lack something.
-                None => said("promoted", ""),
+                None => v1::MirrorStatus::of(Doing::Promoted, ""),
             };
-            let (applied, time) = self.ctx.state.head(id).unwrap_or_default();
             // Records that can't be read are told by whoever reads them.
             let sessions = self.ctx.hub.volume(id).ok().flatten();
             let copy_clients = sessions
@@ -242,6 +246,7 @@ impl AdminService {
                 copiers: copiers as u64,
                 successor_epoch: self.ctx.state.regions(id).source.map_or(0, |it| it.epoch),
                 copy_clients,
+                keepers: regions::keepers(&self.ctx, id),
                 digests_agreed: self.ctx.state.beats_agreed(id),
                 diverged: self.ctx.state.diverged(id).map(Into::into),
                 ..told

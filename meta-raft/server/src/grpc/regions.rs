@@ -1,10 +1,8 @@
 //! The Regions service, through which the clusters of a volume find each other after a promotion.
 
 use heliofs_proto::ids::VolumeId;
-use heliofs_proto::limits::MIRROR_SILENT_AFTER;
 use heliofs_proto::v1::regions_server::Regions;
 use heliofs_proto::v1::{self, local_command::Op, slot_change::Change};
-use meta_leader::clock::now;
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, done};
@@ -12,6 +10,7 @@ use super::checks::{Answer, internal};
 use crate::auth::Grant;
 use crate::levels::PRODUCTION_SAFETY;
 use crate::mirrors::Announced;
+use crate::regions;
 
 /// The limit for a URL or token that is stored. It fits fifteen host names of maximum length.
 const TEXT_BYTES_MAX: usize = 4096;
@@ -144,6 +143,7 @@ impl Regions for AdminService {
             let announced = Announced {
                 url: caller.url,
                 by_admin: grant.is_admin(),
+                bucket: ask.bucket.filter(|it| it.len() <= TEXT_BYTES_MAX),
             };
             let board = &self.ctx.mirrors;
             board.announce(id, caller.cluster_id, announced, &slots);
@@ -158,13 +158,13 @@ impl Regions for AdminService {
                 url: trusted.map(|it| it.url).unwrap_or_default(),
             }
         });
-        let heard_since = now() - MIRROR_SILENT_AFTER.as_nanos() as i64;
-        let silent = slots.iter().filter(|slot| slot.reported < heard_since);
+        let silent = slots.iter().filter(|slot| regions::is_silent(slot));
         Ok(Response::new(v1::ExchangeResponse {
             mirrors: mirrors.collect(),
             silent: silent.map(|slot| slot.cluster_id).collect(),
             promoted: self.ctx.state.regions(id).promoted,
             bucket_filling: self.bucket_is_filling(id)?,
+            keepers: regions::keepers(&self.ctx, id),
         }))
     }
 

@@ -42,9 +42,9 @@ fn mirrors(registry: &Registry, board: &MirrorBoard, volumes: &[v1::Volume]) {
             continue;
         }
         // A mirror that nothing follows has no status, and no lag to alert on.
-        let advances = board.status(VolumeId(volume.id)).is_some_and(|status| {
-            ["following", "catching-up", "loading"].contains(&status.doing.as_str())
-        });
+        let advances = board
+            .status(VolumeId(volume.id))
+            .is_some_and(|it| it.doing().advances());
         let series = stalled.with_label_values(&[&volume.name]);
         series.set(f64::from(!advances));
     }

@@ -491,6 +491,7 @@ impl RaftAdmin {
             },
             rot: self.state.rot(),
             short_of_room: self.room.is_short(),
+            spare_bytes: Some(self.room.spare_bytes()),
             item_level_max: crate::levels::known(),
             ..v1::StatusResponse::default()
         }

@@ -278,8 +278,8 @@ pub struct PeerNetwork {
 struct Acknowledged(AtomicU64);
 
 impl Acknowledged {
-    /// A peer that lost what it had acknowledged is left where it is by openraft, and rightly: what its disk promises is worth
-    /// nothing. Somebody must hear of it.
+    /// openraft sends a peer again what it has lost. Unless an operator has restored its disk, that disk
+    /// cannot be trusted, so somebody must hear of it.
     fn hear(&self, target: u64, answer: &StreamAppendResult<TypeConfig>) {
         match answer {
             Ok(Some(matching)) => {
@@ -291,9 +291,9 @@ impl Acknowledged {
                     node = target,
                     lacks = at.index,
                     acknowledged_below = had,
-                    "the node lost log entries that it had acknowledged: its disk confirmed a \
-                     sync without persisting the data. It can no longer participate: `heliofs \
-                     raft remove` it, and add it under a new id with an empty data directory"
+                    "the node lost log entries that it had acknowledged, and is sent them again. If \
+                     it was not restored from an image, its disk confirms a sync without persisting \
+                     the data: replace the node"
                 );
             }
             Ok(None) | Err(_) => {}

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, FsError, local_command::Op, response};
 use meta_core::Corruption;
 pub use meta_leader::chores::CopyLeases;
@@ -122,7 +123,7 @@ async fn take_check(
     let now = Instant::now();
     let known = || ctx.state.copy_state(id).unwrap_or_default();
     let status = ctx.mirrors.status(id).filter(|_| ctx.state.is_mirror(id));
-    let following = status.is_some_and(|status| status.doing == "following");
+    let following = status.is_some_and(|status| status.doing() == Doing::Following);
     let refused = |state: v1::CopyState| v1::CheckLease {
         leased: false,
         state: state.check,

@@ -13,6 +13,7 @@ use meta_leader::{Failed, Pinned};
 use super::hub::VolumeSessions;
 use super::reads::refusal;
 use super::{Context, carrying, store_error};
+use crate::regions;
 
 /// Segments leased, or reported done, in one request: bounds the entry that removes them.
 const SEGMENTS_MAX: usize = 1000;
@@ -54,6 +55,12 @@ pub(super) async fn serve(
     };
     // The bucket of a volume that may be another cluster's by now is not ours to clean, either.
     if ctx.proposer.fences().shut(id).is_some() {
+        return nothing();
+    }
+    if state
+        .volume(id)
+        .is_some_and(|it| regions::has_second_keeper(ctx, &it))
+    {
         return nothing();
     }
     // Read before the candidates: what dies in a later one is asked about with an earlier one, and kept.

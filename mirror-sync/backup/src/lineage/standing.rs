@@ -30,6 +30,9 @@ impl Claim {
     }
 }
 
+/// How the text of [`Standing::Behind`] begins.
+const BEHIND: &str = "this cluster is behind, as if its disks were rolled back";
+
 /// The verdict on a [`Claim`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
@@ -64,6 +67,12 @@ impl Standing {
         }
     }
 
+    /// Whether a volume that was demoted with this [objection](Self::objection) was behind.
+    #[doc(hidden)]
+    pub fn says_behind(objection: &str) -> bool {
+        objection.starts_with(BEHIND)
+    }
+
     /// Why the volume must be read-only and what to do, unless it is current.
     pub fn objection(&self) -> Option<String> {
         (*self != Self::Current).then(|| format!("{self}; {}", self.advice()))
@@ -74,10 +83,7 @@ impl fmt::Display for Standing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Current => f.write_str("this cluster has the volume's newest history"),
-            Self::Behind(proof) => write!(
-                f,
-                "this cluster is behind, as if its disks were rolled back: {proof}"
-            ),
+            Self::Behind(proof) => write!(f, "{BEHIND}: {proof}"),
             Self::Succeeded { epoch, owner } => {
                 write!(
                     f,

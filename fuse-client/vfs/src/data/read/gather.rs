@@ -158,7 +158,12 @@ impl Reader {
             let gathered = match loaded {
                 Ok(buffered) => {
                     let gathering = self.gather(&plan.range, &plan.parts, &buffered);
-                    self.noting_waits(file, &plan.parts, gathering).await
+                    let gathering = self.noting_waits(file, &plan.parts, gathering);
+                    let Some(gathered) = self.storage.unless_moved(&store, gathering).await else {
+                        file.inode.discard_content();
+                        continue;
+                    };
+                    gathered
                 }
                 // It was staged, and is committed by now.
                 Err(error) if error.kind() == Kind::NotFound => continue,

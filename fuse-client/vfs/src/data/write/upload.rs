@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blockstore::Kind;
+use blockstore::{Kind, SegmentStore};
 use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::task::SpawnBoxed;
@@ -93,6 +93,16 @@ impl Uploader {
 
     pub(super) async fn upload(&self, mut frames: Vec<Frame>) -> Uploaded {
         self.load_frames(&mut frames).await?;
+        loop {
+            let store = self.storage.store();
+            let upload = self.upload_to(&store, &frames);
+            if let Some(uploaded) = self.storage.unless_moved(&store, upload).await {
+                return uploaded;
+            }
+        }
+    }
+
+    async fn upload_to(&self, store: &Arc<SegmentStore>, frames: &[Frame]) -> Uploaded {
         let session = self.cx.session();
         let id = self.segment_ids.next(&session).await.map_err(|error| {
             tracing::warn!(%error, "cannot upload because the cluster has not allocated segment IDs");
@@ -104,11 +114,11 @@ impl Uploader {
             let bytes = frame.pieces.iter().filter_map(Held::bytes).cloned();
             lead.into_iter().chain(bytes).collect()
         });
-        let (segment, numbers) = self.storage.store().build(id, led.collect()).await?;
+        let (segment, numbers) = store.build(id, led.collect()).await?;
         let mut record = segment.record();
         record.data_bytes -= leads.iter().map(|lead| u64::from(*lead)).sum::<u64>();
-        let (store, bytes) = (self.storage.store(), (record.data_bytes, record.length));
-        let put = match &frames[..] {
+        let bytes = (record.data_bytes, record.length);
+        let put = match frames {
             [bulk] if bulk.length >= self.cx.options.segment_bytes => {
                 store.put_for_file(segment, bulk.offset)
             }

@@ -58,9 +58,7 @@ async fn why_skipped(bucket: &StorageConfig, prefix: &str) -> Result<Option<Erro
 
 /// Whether both are the same volume, in any of its regions.
 pub(super) fn is_same(one: &Volume, other: &Volume) -> bool {
-    // The uuid of a replica bucket is its source's, followed by a dash and a suffix.
-    let origin = |it: &Volume| Some(it.storage.as_ref()?.uuid.split('-').next()?.to_owned());
-    origin(one) == origin(other)
+    one.origin() == other.origin()
 }
 
 impl Backups {

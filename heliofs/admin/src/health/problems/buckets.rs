@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use heliofs_proto::lineage;
 use heliofs_proto::v1::BucketCheck;
 use heliofs_proto::v1::bucket_check::{Outcome, Role};
 
@@ -15,6 +16,21 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(7 * 86_400);
 
 pub(super) fn find(list: &mut List, region: &Region, volume: &Volume, now: SystemTime) {
     let meta = region.meta_of(volume);
+    let replica = volume.follows().and(volume.second_bucket.as_ref());
+    let status = replica.and(volume.replication.as_ref());
+    if let Some(other) = status.and_then(|it| lineage::keeper(&volume.bucket_uuid, &it.keepers)) {
+        let title = format!(
+            "{} in {} shares its replica bucket",
+            volume.name, region.name
+        );
+        list.add(Level::Critical, "shared-bucket", title)
+            .detail(format!(
+                "The cluster {other:08x} keeps {} too, so nothing is deleted from it. Stop one of the \
+                 two clusters, or give it another bucket.",
+                volume.bucket
+            ))
+            .run("Move this one", format!("mirror bucket {meta} --bucket BUCKET"));
+    }
     for check in &volume.buckets {
         let has_replica = volume.follows().is_some() && volume.second_bucket.is_some();
         let (noun, command) = match check.role() {
@@ -82,8 +98,7 @@ fn level(volume: &Volume, check: &BucketCheck) -> Level {
         .replication
         .as_ref()
         .and_then(|it| it.copies.as_ref());
-    let is_complete = copies
-        .is_some_and(|it| !it.first_walk && it.pending_segments + it.quarantined_segments == 0);
+    let is_complete = copies.is_some_and(|it| it.is_complete());
     // A complete replica bucket serves all reads.
     let is_spare = check.role() == Role::Second && is_complete;
     match (check.outcome(), is_spare) {

@@ -196,11 +196,7 @@ pub(super) async fn no_third_bucket(
     here: &v1::Volume,
     status: &v1::MirrorStatus,
 ) -> Result<()> {
-    let is_filling = |copies: &v1::CopyState| copies.pending_segments > 0 || copies.first_walk;
-    let lacks = status
-        .copies
-        .as_ref()
-        .is_none_or(|it| is_filling(it) || it.quarantined_segments > 0);
+    let lacks = status.copies.as_ref().is_none_or(|it| !it.is_complete());
     let own = here.storage.clone().unwrap_or_default();
     let third = theirs.second.as_ref().filter(|it| it.uuid != own.uuid);
     let Some(third) = third.filter(|_| lacks && !options.even_if_incomplete) else {
@@ -210,7 +206,7 @@ pub(super) async fn no_third_bucket(
     if all
         .iter()
         .filter_map(|it| it.copies.as_ref())
-        .any(is_filling)
+        .any(v1::CopyState::is_filling)
     {
         let why = format!("the source is still copying objects from {}", third.bucket);
         return Err(Error::new(why).hint(

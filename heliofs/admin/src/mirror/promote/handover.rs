@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
@@ -298,11 +299,11 @@ pub(super) async fn expect_close(mirror: &Target) -> Result<()> {
     loop {
         let status = status_of(mirror).await?;
         let lag = Duration::from_millis(status.lag_ms);
-        let following = status.doing == "following";
+        let following = status.doing() == Doing::Following;
         let soon = following
             || matches!(
-                status.doing.as_str(),
-                "starting" | "catching-up" | "retrying"
+                status.doing(),
+                Doing::Starting | Doing::CatchingUp | Doing::Retrying
             );
         if following && lag <= LAG_MAX {
             return Ok(());

@@ -100,7 +100,7 @@ async fn read(place: &Place, directory: &str) -> Result<Option<Owner>> {
             let content = marker::read(place, &found).await;
             let content = content.while_(format_args!("read {key} of {}", place.shown()))?;
             let uuid = marker::uuid(&content);
-            let origin = uuid.as_deref().and_then(|it| it.split('-').next());
+            let origin = uuid.as_deref().map(heliofs_proto::lineage::origin);
             origin.map_or(Owner::Damaged, |it| Owner::Origin(it.to_owned()))
         }
     };

@@ -157,6 +157,7 @@ impl Move {
             Err(_) => false,
         };
         if is_claimable {
+            crate::volume::storage::qualify(&bucket, new).await?;
             unfinished::write_all(&bucket, &from, &current, key).await?;
         }
         match bucket.claim_marker(&new.uuid).await {
@@ -171,6 +172,7 @@ impl Move {
             claimed => claimed?,
         }
         if !is_claimable {
+            crate::volume::storage::qualify(&bucket, new).await?;
             unfinished::write_all(&bucket, &from, &current, key).await?;
         }
         let is_sharded = from.len() > 1;

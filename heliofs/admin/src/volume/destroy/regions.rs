@@ -1,5 +1,6 @@
 //! Asks the other regions of a volume whether they need the objects in a mirror's bucket.
 
+use heliofs_proto::lineage;
 use heliofs_proto::v1::Volume;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
@@ -29,6 +30,12 @@ pub(super) async fn expect_independent(
         return Ok(());
     };
     let uuid = ours.storage.clone().unwrap_or_default().uuid;
+    for status in target.cluster.mirror_status(Some(&target.volume)).await? {
+        if let Some(cluster) = lineage::keeper(&uuid, &status.keepers) {
+            let why = format!("the cluster {cluster:08x} stores its objects in this bucket too");
+            return Err(Error::new(why).hint(FORCE_KEEPS));
+        }
+    }
     for _ in 0..HOPS_MAX {
         let Some(region) = Region::find(access, &mirror.source, &mirror.volume).await? else {
             return Ok(());
@@ -98,8 +105,8 @@ impl Region {
         let all = all.map_err(|error| cannot_ask(&self.url, error))?;
         let copies = all.into_iter().find_map(|it| it.copies).unwrap_or_default();
         let what = match copies.pending_segments + copies.quarantined_segments {
-            0 if copies.first_walk => "it is still determining which are not copied".to_owned(),
-            0 => return Ok(()),
+            _ if copies.is_complete() => return Ok(()),
+            0 => "it is still determining which are not copied".to_owned(),
             missing => format!("{missing} are not copied yet"),
         };
         let why = format!(

@@ -73,6 +73,17 @@ pub(super) struct Found {
     pub(super) healed: bool,
 }
 
+/// What is wrong with an object that a lifecycle rule has moved to an archive.
+pub(super) const ARCHIVED: &str =
+    "the object is archived, and must be restored in the object store";
+
+impl Found {
+    /// Its data is not lost, so no repair may discard it.
+    pub(super) fn is_archived(&self) -> bool {
+        self.what == ARCHIVED
+    }
+}
+
 /// An object's frames: number and bytes of data, by number.
 pub(super) type Frames = Vec<(u32, u32)>;
 

@@ -11,7 +11,7 @@ use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::{self, SegmentState};
 use heliofs_sdk::{Error, Result};
 
-use super::findings::{Findings, Found, Frames, StoppedAt};
+use super::findings::{ARCHIVED, Findings, Found, Frames, StoppedAt};
 use super::{Level, Run};
 use crate::progress::{Stage, Unit};
 use crate::volume::segments;
@@ -274,7 +274,7 @@ impl Run<'_> {
         // What a connection damaged is no damage of the object.
         for _ in 0..READS_MAX {
             found = self.object_once(segment).await?;
-            if found.is_ok() {
+            if found.as_ref().err().is_none_or(|what| what == ARCHIVED) {
                 break;
             }
         }
@@ -288,6 +288,7 @@ impl Run<'_> {
             Err(error) if error.kind() == Kind::NotFound => {
                 return Ok(Err("the object is missing".to_owned()));
             }
+            Err(error) if error.is_archived() => return Ok(Err(ARCHIVED.to_owned())),
             Err(error) => return Err(error.into()),
         };
         let (volume, checksum) = (self.session.volume_id(), segment.checksum);

@@ -6,7 +6,7 @@ use heliofs_proto::v1::StorageConfig;
 use heliofs_sdk::Result;
 
 use crate::progress::Progress;
-use crate::volume::storage::{ServerSideEncryption, WriteSettings};
+use crate::volume::storage::ServerSideEncryption;
 
 /// The volume's own bucket, with the `wanted` encryption if there is one.
 pub(crate) fn apply(
@@ -34,7 +34,7 @@ pub(crate) async fn check(
         report(recorded, now, "heliofs config", progress);
     }
     if wanted.is_some() && !now.sse.is_empty() || has_moved_with_key(recorded, now) {
-        WriteSettings::expect_accepted(bucket)
+        crate::volume::storage::qualify(bucket, now)
             .await
             .map_err(|error| error.hint(advice(in_place)))?;
     }

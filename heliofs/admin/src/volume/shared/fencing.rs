@@ -4,16 +4,16 @@ pub(crate) mod takeover;
 
 use std::time::Duration;
 
+use blockstore::StoreError;
 use blockstore::object::Register;
-use blockstore::{StoreError, StoreOptions};
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
+use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_REGIONS};
 use heliofs_proto::v1::{FenceStore, StorageConfig, UpdateVolumeRequest, Volume};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Cluster;
 use mirror_sync::fence::{self, TakeError, marker::Me};
 
 use crate::progress::Progress;
-use crate::volume::storage::{ServerSideEncryption, StorageKind};
+use crate::volume::storage::{ServerSideEncryption, StorageKind, store_options};
 use crate::volume::{Lazy, LazyCredentials};
 
 /// Shorter ones would lapse at every hiccup of a store.
@@ -222,47 +222,51 @@ pub(crate) async fn known_by_all(cluster: &Cluster, fence: &FenceStore) -> Resul
     }
 }
 
-/// Refuses a fence store that can't be reached, or that the volume can't have; makes its bucket. Changes nothing of the volume.
-pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceStore) -> Result<()> {
+async fn expect_usable(cluster: &Cluster, volume: &Volume, store: &FenceStore) -> Result<()> {
     written_here(volume)?;
     known_by_all(cluster, store).await?;
-    known_by_mirrors(volume, store)?;
-    let bucket = store.store.clone().unwrap_or_default();
-    let options = StoreOptions {
-        deadline: Duration::from_secs(10),
-        attempt_timeout: Duration::from_secs(5),
-        memory_cache_bytes: 0,
-        ..StoreOptions::default()
-    };
+    known_by_mirrors(volume, store)
+}
+
+/// Refuses a fence store that can't be reached, or that the volume can't have; makes its bucket. Changes nothing of the volume.
+pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceStore) -> Result<()> {
+    expect_usable(cluster, volume, store).await?;
+    let version = volume.settings.unwrap_or_default().core_level;
+    qualify(store, fence::prefix(volume), version).await
+}
+
+/// Creates the bucket of a fence store, and probes it below `prefix` for a volume with this feature
+/// version. The test object stays, because a fence store need not allow deletions.
+pub(crate) async fn qualify(store: &FenceStore, prefix: &str, version: u32) -> Result<()> {
+    let (bucket, options) = (store.store.clone().unwrap_or_default(), store_options());
+    let probe = Register::open(
+        &bucket,
+        prefix,
+        ".heliofs-fence-probe",
+        options.attempt_timeout,
+    )?;
     blockstore::object::create_bucket(&bucket, &options).await?;
-    // A missing permission or a wrong KMS key must show before the present fence store is given up.
-    // The test object stays, because a fence store need not allow deletions.
-    if volume.fence.is_some() {
-        let name = ".heliofs-fence-probe";
-        let probe = Register::open(
-            &bucket,
-            fence::prefix(volume),
-            name,
-            options.attempt_timeout,
-        )?;
-        let failed = |error: StoreError| not_claimed(error.into());
-        let version = probe.read().await.map_err(failed)?.map(|it| it.1);
-        probe
-            .write("\n".into(), version.as_ref())
-            .await
-            .map_err(failed)?;
+    let qualified = probe.qualify().await;
+    qualified.map_err(|error| not_claimed(error.into()))?;
+    if probe.strips_quotes() && version < CORE_LEVEL_REGIONS {
+        return Err(Error::new(format!(
+            "a fence store that compares ETags without quotes needs feature version \
+             {CORE_LEVEL_REGIONS}, but the volume has {version}"
+        ))
+        .hint("upgrade all metadata nodes and mirrors first"));
     }
     Ok(())
 }
 
-/// Makes the volume's marker name this cluster, then tells the cluster to keep it.
+/// Makes the volume's marker name this cluster, then tells the cluster to keep it. The caller has
+/// probed the store.
 pub(crate) async fn fence(
     cluster: &Cluster,
     volume: &Volume,
     store: FenceStore,
     progress: &dyn Progress,
 ) -> Result<Volume> {
-    prepare(cluster, volume, &store).await?;
+    expect_usable(cluster, volume, &store).await?;
     let status = cluster.status().await?;
     let me = Me {
         volume: volume.id,

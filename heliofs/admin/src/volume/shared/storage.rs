@@ -134,6 +134,21 @@ pub fn store_options() -> StoreOptions {
     }
 }
 
+/// Probes a bucket that a command is about to adopt, or whose settings it changes. `storage` has
+/// the settings that it was opened with.
+pub(crate) async fn qualify(bucket: &blockstore::Bucket, storage: &StorageConfig) -> Result<()> {
+    bucket.qualify(storage).await.map_err(|error| {
+        let error = Error::from(error);
+        if blockstore::object::backend::writing::is_set(storage) {
+            let doing = "store a test object with this encryption and storage class";
+            let hint =
+                "check that the object store supports the values of --sse and --storage-class";
+            return error.context(doing).hint(hint);
+        }
+        error.context("store a test object of a segment's size and read a range of it")
+    })
+}
+
 /// Fails for a URL that has lost a slash or its scheme. As a relative path, it would put the data on
 /// the local disk.
 pub(crate) fn reject_mistyped_url(path: &str) -> Result<()> {

@@ -1,6 +1,5 @@
 //! [`WriteSettings`]: the server-side encryption and the storage class of new objects.
 
-use blockstore::object::Bucket;
 use blockstore::object::backend::layout::Layout;
 use blockstore::object::backend::writing::{self, SSE_AES256, SSE_KMS};
 use heliofs_proto::input::{TEXT_BYTES_MAX, check_text};
@@ -127,17 +126,6 @@ impl WriteSettings {
             true => expect_version(cluster.core_level_of_all().await),
             false => Ok(()),
         }
-    }
-
-    /// Writes and deletes a test object with the settings of `bucket`.
-    pub(crate) async fn expect_accepted(bucket: &Bucket) -> Result<()> {
-        bucket.check_segment_writes().await.map_err(|error| {
-            Error::from(error)
-                .context("store a test object with this encryption and storage class")
-                .hint(
-                    "check that the object store supports the values of --sse and --storage-class",
-                )
-        })
     }
 
     /// Fails if `storage` has settings that a volume with this feature version cannot keep.

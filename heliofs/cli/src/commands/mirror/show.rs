@@ -138,17 +138,27 @@ fn print(mirrors: &[Mirror]) -> Outcome {
         "detail",
     ]);
     for mirror in &mirrors {
+        let (behind, lag) = match (mirror.lag_known, mirror.lag_entries) {
+            (true, entries) => (entries.to_string(), show_millis(mirror.lag_ms)),
+            (false, 0) => ("unknown".to_owned(), "unknown".to_owned()),
+            (false, entries) => (entries.to_string(), "unknown".to_owned()),
+        };
+        let is_retired = mirror.source_bucket_retired && mirror.detail.is_empty();
         table.add_row([
             mirror.volume.clone(),
             mirror.doing.clone(),
             mirror.applied.to_string(),
-            mirror.lag_entries.to_string(),
-            show_millis(mirror.lag_ms),
+            behind,
+            lag,
             mirror.complete.to_string(),
             show_copies(mirror),
             heard(mirror.contact_ms),
             from(mirror),
-            mirror.detail.clone(),
+            if is_retired {
+                "the former source's bucket is retired".to_owned()
+            } else {
+                mirror.detail.clone()
+            },
         ]);
     }
     if !mirrors.is_empty() {

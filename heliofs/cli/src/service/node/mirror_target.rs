@@ -165,6 +165,10 @@ impl Target for NodeTarget {
         self.0.mirrors.set_unmirrored(name, why);
     }
 
+    fn publish_several_sources(&self, several: bool) {
+        self.0.mirrors.set_several_sources(several);
+    }
+
     fn volumes(&self) -> Vec<v1::Volume> {
         self.0.state.volumes()
     }

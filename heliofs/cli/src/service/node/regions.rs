@@ -10,8 +10,8 @@ use mirror_sync::{MirrorConfig, Sources, Supervisor};
 use super::mirror_target::NodeTarget;
 use crate::locate::connect::source_token_file;
 
-/// For a node without `--mirror-of`, whose cluster token is `own`. Its volumes become mirrors when
-/// they rejoin after a promotion.
+/// For a node without `--mirror-of`, whose cluster token is `own`. It follows the sources that its
+/// cluster has stored, and those of `mirror rejoin`.
 pub(crate) fn stand_by(node: &Node, own: &Token) -> Sources {
     supervise(node, own, Vec::new())
 }
@@ -36,7 +36,6 @@ pub(crate) fn supervise(
     let target = Arc::new(NodeTarget(context.clone()));
     let supervisor = Supervisor::with_sources(configured, options, find_token, own.clone(), target);
     let sources = supervisor.sources();
-    context.mirrors.set_several_sources(sources.has_several());
     context
         .tasks
         .spawn_boxed(supervisor.run(context.cancel.clone()));

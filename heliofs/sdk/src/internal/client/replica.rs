@@ -142,7 +142,7 @@ fn shares_history(volume: &Volume) -> bool {
 fn replica_of(volume: Volume, welcome: &Welcome) -> Result<Option<StorageConfig>> {
     let is_drill = volume.is_drill();
     let storage = volume.storage.unwrap_or_default();
-    let has_same_origin = storage.uuid.split('-').next() == Some(origin(welcome));
+    let has_same_origin = heliofs_proto::lineage::origin(&storage.uuid) == origin(welcome);
     if is_drill || volume.id != welcome.volume_id || !has_same_origin {
         return Err(Error::usage("it is not a mirror of this volume")
             .hint("`heliofs mirror status META-URL` shows what a cluster mirrors"));

@@ -279,7 +279,11 @@ impl<'e> Group<'_, 'e> {
             time_before,
             mirrored: true,
         };
-        self.put_local(&local::place(volume, place.seq), &place.encode());
+        // The records of a dump or a backup are not exactly those that a mirror has at this position.
+        // Without the place, the mirror loads a copy.
+        if mirror.source != v1::Volume::LOADED_FROM {
+            self.put_local(&local::place(volume, place.seq), &place.encode());
+        }
         let begin = epoch_begin(volume, promote.epoch, promote.digest.clone());
         self.command(index, time, Cow::Owned(begin))?;
         let position = self.memory.known(volume)?.digest.position;

@@ -179,9 +179,7 @@ fn uuids(volume: &Volume) -> impl Iterator<Item = &str> {
 pub(crate) fn same_volume(one: &Volume, other: &Volume) -> Result<()> {
     not_a_drill(one)?;
     not_a_drill(other)?;
-    // The uuid of a replica bucket is its source's, followed by a dash and a suffix.
-    let origin = |volume| uuids(volume).next().and_then(|uuid| uuid.split('-').next());
-    if one.id == other.id && origin(one) == origin(other) {
+    if one.id == other.id && one.origin() == other.origin() {
         return Ok(());
     }
     Err(Error::new(format!(

@@ -1,0 +1,147 @@
+//! Makes a prefix the replica bucket of a mirror, or explains why it cannot be one.
+
+use blockstore::{Bucket, Kind, StoreError};
+use heliofs_backup::lineage::{Adoption, Candidate, Lineage, evidence};
+use heliofs_proto::lineage::Relation;
+use heliofs_proto::v1::{StorageConfig, Volume};
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, ErrorKind, Result};
+
+use crate::volume::guard::{self, Authority, Prefix};
+use crate::volume::lookup::prefix;
+use crate::volume::storage::{self, store_options};
+
+/// A request to use the bucket `own` for the mirror `volume`.
+pub(super) struct Claim<'a> {
+    pub(super) authority: Authority,
+    pub(super) target: &'a Target,
+    pub(super) volume: &'a Volume,
+    /// The bucket that the mirror copies from.
+    pub(super) source: &'a StorageConfig,
+    pub(super) own: &'a StorageConfig,
+    /// The uuid that the bucket gets unless it has one of this volume.
+    pub(super) new_uuid: &'a str,
+    /// See [`super::Options::force`].
+    pub(super) force: bool,
+}
+
+/// A prefix that is the mirror's.
+pub(super) struct Claimed {
+    pub(super) uuid: String,
+    /// The prefix had no marker of this volume, so nothing is known about its objects.
+    pub(super) is_new: bool,
+}
+
+impl Claim<'_> {
+    /// Changes nothing in the bucket before it has passed the probe.
+    pub(super) async fn run(&self) -> Result<Claimed> {
+        let bucket = Bucket::open(self.own, prefix(self.volume), &store_options())?;
+        let marked = match bucket.owner().await {
+            // S3 denies a missing object to credentials that may not list. The claim checks again.
+            Err(StoreError::Denied { .. }) => None,
+            owner => owner?,
+        };
+        let Some(marked) = marked else {
+            return self.mark(&bucket, None).await;
+        };
+        match self.verdict(&marked).await? {
+            Adoption::Adopt => {
+                storage::qualify(&bucket, self.own).await?;
+                // A shard may have lost its marker, and its objects with it.
+                let is_new = match bucket.check_marker(&marked).await {
+                    Err(StoreError::NotFound { .. }) => true,
+                    checked => checked.map(|()| false)?,
+                };
+                bucket.claim_marker(&marked).await?;
+                Ok(Claimed {
+                    uuid: marked,
+                    is_new,
+                })
+            }
+            Adoption::OfSource if self.is_source(&bucket).await? => Err(Error::new(format!(
+                "{} is the source's bucket",
+                self.own.bucket
+            ))
+            .hint("the replica bucket must be a different bucket, in the mirror's region")),
+            // It was seeded with a copy of the source bucket, including its marker.
+            Adoption::OfSource => self.mark(&bucket, Some(&marked)).await,
+            Adoption::Foreign if self.force => self.take_over(&bucket).await,
+            Adoption::Foreign => Err(Error::new(format!(
+                "the bucket holds data of another volume `{}`",
+                bucket.volume_name()
+            ))
+            .hint("nothing was changed; choose another bucket, or add a directory to its address")),
+            Adoption::InUse(why) => Err(Error::new(format!("{} {why}", self.own.bucket))
+                .with_kind(ErrorKind::AlreadyExists)
+                .hint("nothing was changed; each region needs a bucket of its own")),
+        }
+    }
+
+    /// Asks the lineage about the prefix, whose marker has the uuid `marked`.
+    async fn verdict(&self, marked: &str) -> Result<Adoption> {
+        let replica = self
+            .volume
+            .second
+            .as_ref()
+            .and(self.volume.storage.as_ref());
+        let status = self.target.cluster.mirror_status(Some(&self.target.volume));
+        let keepers = Vec::from_iter(status.await?.into_iter().flat_map(|it| it.keepers));
+        let mut lineage = Lineage::default();
+        if Relation::of(marked, &self.source.uuid) == Relation::Data {
+            let storage = StorageConfig {
+                uuid: marked.to_owned(),
+                ..self.own.clone()
+            };
+            match evidence::markers(&evidence::open(&storage, prefix(self.volume))?).await {
+                // Only a later shard has kept its marker.
+                Err(StoreError::NotFound { .. }) => {}
+                read => lineage = read?,
+            }
+        }
+        Ok(lineage.adoption(&Candidate {
+            marked,
+            source: &self.source.uuid,
+            replica: replica.map(|it| it.uuid.as_str()),
+            head: self.volume.position.unwrap_or_default().into(),
+            keepers: &keepers,
+        }))
+    }
+
+    /// Gives the prefix a marker of its own, in the place of the one with the uuid `copied`.
+    async fn mark(&self, bucket: &Bucket, copied: Option<&str>) -> Result<Claimed> {
+        storage::qualify(bucket, self.own).await?;
+        if let Some(copied) = copied {
+            bucket.release_marker(copied).await?;
+        }
+        bucket.claim_marker(self.new_uuid).await?;
+        Ok(Claimed {
+            uuid: self.new_uuid.to_owned(),
+            is_new: true,
+        })
+    }
+
+    async fn take_over(&self, bucket: &Bucket) -> Result<Claimed> {
+        let found = guard::inspect(self.authority, &self.target.cluster, bucket).await?;
+        storage::qualify(bucket, self.own).await?;
+        if let Prefix::Used(old) = found {
+            old.delete_all().await?;
+        }
+        bucket.claim_marker(self.new_uuid).await?;
+        Ok(Claimed {
+            uuid: self.new_uuid.to_owned(),
+            is_new: true,
+        })
+    }
+
+    /// Whether what is put into the bucket appears in the source's.
+    async fn is_source(&self, bucket: &Bucket) -> Result<bool> {
+        let source = Bucket::open(self.source, prefix(self.volume), &store_options())?;
+        // A wrong address of the source would make its own bucket look like a copy.
+        source.check_owner().await?;
+        match bucket.is_same_as(&source, self.new_uuid).await {
+            // They have some shards in common.
+            Err(error) if error.kind() == Kind::Invalid => Ok(true),
+            compared => Ok(compared?),
+        }
+    }
+}
