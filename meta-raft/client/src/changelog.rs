@@ -168,7 +168,9 @@ impl ChangelogFollower {
                         Answer::Refused(
                             error @ (ClusterError::TokenRefused { .. } | ClusterError::Denied(_)),
                         )
-                        | Answer::Refused(error @ ClusterError::NotFound(_)) => return Err(error),
+                        | Answer::Refused(
+                            error @ (ClusterError::NotFound(_) | ClusterError::OtherHistory(_)),
+                        ) => return Err(error),
                         // Trimmed under a slow reader: another replica may still have it, and connect() tells if none has.
                         Answer::Refused(error) => self.leave(&error.to_string()),
                         Answer::Elsewhere(_, detail)

@@ -82,6 +82,8 @@ struct Inner {
     options: ClusterOptions,
     peers: Mutex<Peers>,
     leader: Mutex<Option<String>>,
+    /// The peer that served the last call. A change that is sent to a dead one has an unknown outcome.
+    served: Mutex<Option<String>>,
     /// Connections of admin calls; they connect when first used and reconnect by themselves.
     channels: Mutex<HashMap<String, Channel>>,
     /// See [`Cluster::wait_for_slow_nodes`].
@@ -132,6 +134,7 @@ impl Cluster {
                     learned: Vec::new(),
                 }),
                 leader: Mutex::new(None),
+                served: Mutex::default(),
                 channels: Mutex::new(HashMap::new()),
                 waits_for_slow_nodes: AtomicBool::new(false),
                 wire,
@@ -232,19 +235,18 @@ impl Cluster {
         *self.inner.leader.lock() = hint;
     }
 
-    /// Peers in the order to try: the leader, the others shuffled, and last the one that just failed.
+    /// Peers in the order to try: the leader, the one that served last, the others shuffled, and last the one that just failed.
     pub(crate) fn order(&self, avoid: Option<&str>) -> Vec<String> {
         let mut peers = self.peers();
         peers.shuffle(&mut rand::rng());
-        let leader = self.leader();
+        let (leader, served) = (self.leader(), self.inner.served.lock().clone());
         peers.sort_by_key(|peer| {
-            if avoid == Some(peer.as_str()) {
-                2
-            } else if leader.as_ref() == Some(peer) {
-                0
-            } else {
-                1
-            }
+            let peer = Some(peer.as_str());
+            (
+                peer == avoid,
+                peer != leader.as_deref(),
+                peer != served.as_deref(),
+            )
         });
         peers
     }
@@ -427,7 +429,10 @@ impl Cluster {
                     for _ in 0..2 {
                         let sent = Instant::now();
                         match self.call_peer_within(&peer, within, call).await {
-                            Ok(reply) => return Ok(reply),
+                            Ok(reply) => {
+                                *self.inner.served.lock() = Some(peer);
+                                return Ok(reply);
+                            }
                             Err(Answer::Refused(error)) => {
                                 search.refused(error)?;
                                 break;

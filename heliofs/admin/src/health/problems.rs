@@ -594,6 +594,13 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
             ),
         _ => problem.run("Watch it", format!("mirror status {meta} --watch")),
     };
+    if matches!(doing, Doing::CutOff | Doing::Retrying) {
+        let rejoin = format!("mirror rejoin {meta} --of SOURCE");
+        problem.run(
+            "If another cluster writes the volume now, follow that one",
+            rejoin,
+        );
+    }
 }
 
 fn comparison(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus, now: SystemTime) {
