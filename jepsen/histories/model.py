@@ -68,8 +68,8 @@ class Site:
     # One of its three nodes is stopped.
     degraded: bool = False
     has_node_image: bool = False
-    # Since this time at the latest, it has not been running together with any other site.
-    isolated_since: float | None = None
+    # Since this time at the latest, it has not served the volume.
+    silent_since: float | None = None
 
     @property
     def exists(self) -> bool:
@@ -228,11 +228,11 @@ class Model:
                 disk.shown = matches[-1]
             if visit.bucket and disk.role is not Role.DRILL:
                 self.sites[name].region.bucket = visit.bucket
-        for name, site in self.sites.items():
-            if not self.is_isolated(name):
-                site.isolated_since = None
-            elif site.isolated_since is None:
-                site.isolated_since = seen.ended
+        for site in self.sites.values():
+            if site.serves:
+                site.silent_since = None
+            elif site.silent_since is None:
+                site.silent_since = seen.ended
         if self.owner and self.owner in seen.writers and seen.backed_up:
             self.backup.disk = deepcopy(self.sites[self.owner].disk)
             self.backup.current = True

@@ -59,8 +59,9 @@ def _lag(model: Model, name: str, visit: Visit) -> Iterator[Violation]:
     site, report = model.sites[name], visit.replication
     if site.disk.role is not Role.MIRROR or not report or report.lag is None:
         return
-    if model.is_isolated(name) and site.isolated_since is not None:
-        since, why = site.isolated_since, "has had no contact"
+    source = model.sites[report.source] if report.source else None
+    if source and not source.serves and source.silent_since is not None:
+        since, why = source.silent_since, f"has had no contact with {report.source}"
     elif (
         model.owner
         and report.source == model.owner
