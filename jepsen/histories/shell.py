@@ -161,7 +161,8 @@ def _mirror(model: Model, step: Step) -> list[str]:
         return lines
     former = model.sites[name].region.bucket
     bucket = former if "former" in step.arguments else f"bucket{model.number}"
-    give = f"try insist heliofs mirror bucket ${name}/vol --storage file --bucket ~/{bucket}"
+    give = f"heliofs mirror bucket ${name}/vol --storage file --bucket ~/{bucket}"
+    give = f"try insist when_free {give}"
     if "slow" not in step.arguments:
         return [*lines, give]
     reader = f"heliofs admin create token ${name}/vol --read-only >{name}/reader"

@@ -38,6 +38,14 @@ insist() {
     "$@" --force
 }
 
+# COMMAND…: a lost region's bucket counts as in use until the source has missed it for 10 seconds.
+when_free() {
+    local deadline=$((SECONDS + 30)) status
+    while "$@" >free.out 2>&1; status=$?; ((status && SECONDS < deadline)) && grep -q 'is in use by' free.out; do sleep 1; done
+    cat free.out
+    return "$status"
+}
+
 ## Servers
 
 # SITE ID
