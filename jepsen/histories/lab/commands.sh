@@ -105,9 +105,9 @@ stop() {
 
 # SITE SOURCE: restarts the cluster with one more source.
 add_source() {
-    local flags
-    flags=$(<"$1/flags")
-    [[ "$flags " == *"${!2} "* ]] || echo "$flags --mirror-of ${!2}" >"$1/flags"
+    local present
+    present=$(<"$1/flags")
+    [[ "$present " == *"${!2} "* ]] || echo "$present --mirror-of ${!2}" >"$1/flags"
     stop "$1" && start "$1"
 }
 
@@ -329,8 +329,6 @@ prints() {
 }
 writable() { prints writable visit "$1"; }
 readable() { prints 'files:( f[0-9]+=[0-9]+)*' visit "$1"; }
-# COMMAND…
-undamaged() { ! prints 'files:.*=damaged.*' "$@"; }
 accepts() { heliofs admin list token "${!1}" --token-file "$2" >/dev/null; }
 
 # SITE SECONDS: whether the mirror reports at least this lag, or an unknown one.
