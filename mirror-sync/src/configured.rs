@@ -70,7 +70,7 @@ impl Configured {
                 log_bytes_max: self.config.log_bytes_max,
                 token: token.map(|it| it.secret().to_owned()).unwrap_or_default(),
                 tls_ca: ca.unwrap_or_default().to_string_lossy().into_owned(),
-                nodes: Vec::new(),
+                ..v1::ConfiguredSource::default()
             }
         });
         v1::ConfiguredSource {
@@ -97,6 +97,19 @@ impl Configured {
         let mut known = self.cluster.peers().into_iter().chain(self.cluster.first());
         known.any(|it| peers.contains(&it))
     }
+}
+
+/// The source that the mirror `volume` has stored. Once the volume follows another cluster, it is
+/// kept only for its token and for a failback, and no further volumes are taken from it.
+pub(crate) fn stored_by(
+    volume: &v1::Volume,
+    regions: v1::VolumeRegions,
+) -> Option<v1::ConfiguredSource> {
+    let (mut stored, mirror) = (regions.configured?, volume.mirror.as_ref()?);
+    if regions.source.is_some() && mirror.source != stored.url {
+        stored.volumes = [(mirror.volume.clone(), volume.name.clone())].into();
+    }
+    Some(stored)
 }
 
 /// The `stored` sources that a leader uses beside those of its own flags.
@@ -128,6 +141,29 @@ pub(crate) fn missing(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_former_source_gives_no_further_volumes() {
+        let volumes = |followed: &str| {
+            let volume = v1::Volume {
+                mirror: Some(v1::MirrorOf {
+                    source: followed.to_owned(),
+                    ..v1::MirrorOf::default()
+                }),
+                ..v1::Volume::default()
+            };
+            let regions = v1::VolumeRegions {
+                source: Some(v1::RecordedSource::default()),
+                configured: Some(v1::ConfiguredSource {
+                    url: "west".to_owned(),
+                    ..v1::ConfiguredSource::default()
+                }),
+                ..v1::VolumeRegions::default()
+            };
+            stored_by(&volume, regions).unwrap().volumes.len()
+        };
+        assert_eq!([volumes("west"), volumes("east")], [0, 1]);
+    }
 
     #[test]
     fn stored_sources_fill_in_for_missing_flags_and_yield_to_other_ones() {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::{BoxFuture, OptionFuture};
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
+use heliofs_proto::lineage::{Mirrored, Source};
 use heliofs_proto::mirror::{Doing, lag_estimate};
 use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
 use meta_client::changelog::Traffic;
@@ -14,12 +15,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::unexpected;
-use crate::history;
 use crate::lag::Lag;
 use crate::overruns::Overruns;
 use crate::plan::{Plan, UpgradeMe};
 use crate::report::{self, SlotNews};
-use crate::sources::{Link, epoch_of, explain};
+use crate::sources::{Link, explain};
 use crate::target::{Answered, Target, TargetError};
 use crate::upstream::{Stalled, Upstream};
 
@@ -337,55 +337,34 @@ impl Follower {
     ) -> Result<(), Failed> {
         let theirs = self.source.get_volume(&self.names.source).await?;
         self.expect_room_for(&theirs)?;
-        let (ours, _) = self.head(VolumeId(local.id))?;
-        let begun = theirs.epochs.iter().copied().map(Position::from);
-        let mut later = begun.filter(|begun| begun.epoch > ours.epoch && begun.seq <= ours.seq);
-        // A source in an earlier epoch may only be behind.
-        let epochs = self.target.epochs(VolumeId(local.id));
-        let forked = epochs
-            .filter(|_| epoch_of(&theirs) >= ours.epoch.0)
-            .and_then(|epochs| history::parting(&epochs, &theirs.epochs))
-            .filter(|parting| parting.seq <= ours.seq);
-        let reported = theirs.epochs.last().filter(|_| self.is_forked());
-        if let Some(other) = later
-            .next()
-            .or(forked)
-            .or(reported.copied().map(Position::from))
-        {
-            // Before anything is asked of it: with a slot that is lost later this one would be loaded anew.
-            return Err(Failed::Refused(format!(
-                "source: the volume `{}` of {} has continued from {other} without this \
-                 cluster's changes up to {ours}; `heliofs mirror rejoin` exports those \
-                 changes and follows it, and `heliofs mirror reload` drops them",
-                self.names.source, self.names.url
-            )));
-        }
-        let epoch = theirs.position.map_or(0, |position| position.epoch);
-        if mirror.source_cluster == 0 && self.resolved.source.is_none() {
-            // Of an earlier release.
-            return Ok(());
-        }
         let cluster = self.source.status().await?.cluster_id;
-        if cluster == mirror.source_cluster {
-            return self.record_address(local, mirror).await;
-        }
-        let recorded = self
-            .resolved
-            .source
-            .as_ref()
-            .filter(|it| it.by_operator)
-            .and_then(|it| it.address.as_ref());
-        let is_recorded = recorded.is_some_and(|it| it.cluster_id == cluster);
-        let was_promoted = epoch > mirror.source_epoch || epoch > ours.epoch.0;
-        if epoch >= ours.epoch.0 && (was_promoted || is_recorded) {
-            return self.switch(local, theirs, cluster).await;
-        }
-        Err(Failed::Refused(format!(
-            "source: the volume `{}` of {} belongs to cluster {cluster:08x} instead of {:08x}, and \
-             was not promoted there: it is not the volume that was mirrored; if it is the right \
-             one, load it with `heliofs mirror reload`",
-            self.names.source, self.names.url, mirror.source_cluster
-        )))
+        let (head, _) = self.head(VolumeId(local.id))?;
+        let epochs = self.target.epochs(VolumeId(local.id));
+        let mirrored = Mirrored {
+            cluster: self.target.cluster_id().unwrap_or_default(),
+            head,
+            epochs: epochs.as_deref(),
+            of: mirror,
+            recorded: self.resolved.source.as_ref(),
+        };
+        let there = format!("the volume `{}` of {}", self.names.source, self.names.url);
+        // A refusal comes before the slot is asked for: if that were lost later, the mirror would reload.
+        Err(Failed::Refused(match mirrored.judge(&theirs, cluster) {
+            Source::Same => return self.record_address(local, mirror).await,
+            Source::Successor => return self.switch(local, theirs, cluster).await,
+            Source::Forked(fork) => format!(
+                "source: {there} has continued from {fork} without this cluster's changes up to \
+                 {head}; `heliofs mirror rejoin` exports those changes and follows it, and `heliofs \
+                 mirror reload` drops them"
+            ),
+            Source::Circular => format!("source: {there} is a mirror of this one"),
+            Source::Unrelated => format!(
+                "source: {there} belongs to cluster {cluster:08x} instead of {:08x}, and was not \
+                 promoted there: it is not the volume that was mirrored; if it is the right one, \
+                 load it with `heliofs mirror reload`",
+                mirror.source_cluster
+            ),
+        }))
     }
 
     pub(crate) async fn slot(
@@ -705,6 +684,7 @@ impl Follower {
     }
 
     pub(crate) fn say(&mut self, doing: Doing, detail: impl Into<String>) {
+        *self.upstream.doing.lock() = doing;
         doing.name().clone_into(&mut self.says.doing);
         self.says.detail = detail.into();
         self.say_again();
@@ -732,7 +712,8 @@ impl Follower {
         self.says.contact_ms = self.lag.contact(now).map(millis);
         self.says.source_nodes = self.source.learned();
         let heard = self.upstream.heard();
-        (self.says.keepers, self.says.lacks_writer) = (heard.keepers, heard.lacks_writer);
+        (self.says.keepers, self.says.former_bucket) = (heard.keepers, heard.former_bucket);
+        (self.says.lacks_writer, self.says.is_circular) = (heard.lacks_writer, heard.is_circular);
         self.target.publish(self.says.clone());
     }
 }

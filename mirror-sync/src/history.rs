@@ -6,10 +6,7 @@ use heliofs_proto::v1;
 /// The start of the first epoch that only one of the histories has. They share all entries before
 /// its sequence number, and none from there on.
 pub fn parting(ours: &[v1::Position], theirs: &[v1::Position]) -> Option<Position> {
-    let only_theirs = theirs.iter().filter(|it| !ours.contains(it));
-    let only_ours = ours.iter().filter(|it| !theirs.contains(it));
-    let first = only_theirs.chain(only_ours).min_by_key(|it| it.seq);
-    first.copied().map(Position::from)
+    heliofs_proto::lineage::parting(ours, theirs)
 }
 
 /// The position of the entry before `seq` in a history with these epochs.

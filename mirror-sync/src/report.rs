@@ -60,7 +60,6 @@ pub(crate) async fn run(
             oldest: Some(target.oldest_in_use(volume).into()),
             cluster_id,
             core_level: target.core_level(volume),
-            needs_space: target.replay_needs_space(volume),
         };
         let heard = match source.report_slot(report).await {
             Ok(kept) if kept.invalid.is_empty() => SlotNews::Kept {

@@ -195,24 +195,28 @@ pub(crate) async fn watch_former_buckets(target: &dyn Target, sources: &Sources)
         volumes.retain(|it| it.mirror.is_none() && it.second.is_some());
         let synced = volumes.iter().map(|volume| async {
             // The former source may be gone for good. Copy tasks report an unreadable bucket.
-            if let Err(failed) = sync_former_bucket(target, sources, volume).await {
+            let synced = sync_former_bucket(target, sources, volume).await;
+            let keeper = synced.unwrap_or_else(|failed| {
                 tracing::debug!(
                     volume = volume.name,
                     ?failed,
                     "cannot poll the former source"
                 );
-            }
+                None
+            });
+            target.publish_former_keeper(VolumeId(volume.id), keeper);
         });
         join_all(synced).await;
         tokio::time::sleep(FORMER_POLL_EVERY).await;
     }
 }
 
+/// Returns the former source if it still has that bucket.
 async fn sync_former_bucket(
     target: &dyn Target,
     sources: &Sources,
     volume: &v1::Volume,
-) -> Result<(), Failed> {
+) -> Result<Option<v1::BucketKeeper>, Failed> {
     let regions = target.regions(VolumeId(volume.id));
     let sources = sources.for_former(&regions.promoted_from).await;
     let former = match regions.promoted_from.as_str() {
@@ -225,20 +229,28 @@ async fn sync_former_bucket(
         ),
     };
     let Some((former, second)) = former.zip(volume.second.as_ref()) else {
-        return Ok(());
+        return Ok(None);
     };
     let mut remote = former.get_volume().await?;
     remote.restrict_to_reading();
+    // A mirror that shares its source's bucket does not keep it.
+    let is_borrowed = remote.second.is_none() && remote.mirror.as_ref().is_some_and(|it| it.shared);
     let is_drill = remote.is_drill();
-    let theirs = remote
+    let Some(theirs) = remote
         .storage
-        .filter(|it| it.uuid == second.uuid && !is_drill);
-    let changed = theirs
-        .map(|it| with_format(&it, second))
-        .filter(|it| it != second);
+        .filter(|it| it.uuid == second.uuid && !is_drill)
+    else {
+        return Ok(None);
+    };
+    let keeper = v1::BucketKeeper {
+        cluster_id: former.cluster_id().await?,
+        bucket: Some(second.uuid.clone()),
+    };
+    let keeper = Some(keeper).filter(|_| !is_borrowed);
+    let changed = Some(with_format(&theirs, second)).filter(|it| it != second);
     // The update replaces both buckets, so the volume must not have changed during the call.
     if changed.is_none() || !target.volumes().contains(volume) {
-        return Ok(());
+        return Ok(keeper);
     }
     let update = v1::VolumeUpdate {
         volume: volume.id,
@@ -250,7 +262,7 @@ async fn sync_former_bucket(
         volume = volume.name,
         "adopted the former source's new storage settings"
     );
-    Ok(())
+    Ok(keeper)
 }
 
 #[cfg(test)]

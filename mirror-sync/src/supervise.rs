@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::configured::Configured;
+use crate::configured::{Configured, stored_by};
 use crate::follow::{Follower, Names};
 use crate::sources::{FindToken, Sources};
 use crate::target::Target;
@@ -116,7 +116,7 @@ impl Supervisor {
     /// The leader's work. It ends when this future is dropped.
     async fn rule(&self) {
         let mirrors = self.target.mirrors().into_iter();
-        let stored = mirrors.filter_map(|it| self.target.regions(VolumeId(it.id)).configured);
+        let stored = mirrors.filter_map(|it| stored_by(&it, self.target.regions(VolumeId(it.id))));
         let mut unusable = Vec::new();
         let sources = self.sources.with_stored(stored.collect(), &mut unusable);
         self.target.publish_several_sources(sources.has_several());

@@ -62,8 +62,12 @@ impl Follower {
         mirror: &v1::MirrorOf,
     ) -> Result<(), Failed> {
         let has_moved = self.resolved.source.is_none() && mirror.source != self.names.url;
-        // A load records the address itself.
-        if !has_moved || mirror.loading != 0 || !self.target.may_record().await {
+        // A load records the address itself. Without the source's id, the address may be any cluster's.
+        if !has_moved
+            || mirror.source_cluster == 0
+            || mirror.loading != 0
+            || !self.target.may_record().await
+        {
             return Ok(());
         }
         let (at, _) = self.head(VolumeId(local.id))?;

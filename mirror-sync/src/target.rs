@@ -132,6 +132,10 @@ pub trait Target: Send + Sync + 'static {
     #[doc(hidden)]
     fn publish_several_sources(&self, _several: bool) {}
 
+    /// Shows whether the former source of a promoted volume still keeps its bucket.
+    #[doc(hidden)]
+    fn publish_former_keeper(&self, _volume: VolumeId, _keeper: Option<v1::BucketKeeper>) {}
+
     /// All volumes, including those that accept writes here.
     fn volumes(&self) -> Vec<v1::Volume> {
         self.mirrors()

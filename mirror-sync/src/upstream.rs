@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::lineage;
 use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, MirrorState};
 use meta_client::ClusterError;
@@ -38,6 +39,9 @@ pub(crate) struct Heard {
     pub(crate) keepers: Vec<v1::BucketKeeper>,
     /// It has handed the volume over, and has not rejoined.
     pub(crate) lacks_writer: bool,
+    /// See [`lineage::is_circular`].
+    pub(crate) is_circular: bool,
+    pub(crate) former_bucket: Option<v1::FormerBucket>,
 }
 
 /// The source of one mirror.
@@ -51,6 +55,8 @@ pub(crate) struct Upstream {
     configured_name: Option<String>,
     stalled: Mutex<Option<Stalled>>,
     heard: Mutex<Heard>,
+    /// What the follower has last said of itself, for the source.
+    pub(crate) doing: Mutex<Doing>,
 }
 
 impl Upstream {
@@ -68,6 +74,7 @@ impl Upstream {
             configured_name,
             stalled: Mutex::default(),
             heard: Mutex::default(),
+            doing: Mutex::new(Doing::Starting),
         }
     }
 
@@ -192,11 +199,15 @@ impl Upstream {
         let request = v1::ExchangeRequest {
             volume: source.volume.clone(),
             caller: Some(caller),
+            doing: self.doing.lock().name().to_owned(),
             bucket: Some(replica.map(|it| it.uuid).unwrap_or_default()),
         };
         let asked = source.cluster.exchange(request);
         let response = source.ask(asked).await?.unwrap_or_default();
+        let (head, _) = self.target.head(volume).unwrap_or_default();
         *self.heard.lock() = Heard {
+            is_circular: lineage::is_circular(theirs, own, head),
+            former_bucket: theirs.second.as_ref().map(v1::FormerBucket::of),
             keepers: keepers(&response, theirs, own),
             lacks_writer: (theirs.mirror.as_ref()).is_some_and(v1::MirrorOf::was_handed_over),
         };
@@ -204,7 +215,10 @@ impl Upstream {
         if source.url != flagged || self.sources.home().is_some_and(|it| it.stored.is_some()) {
             source.ask(source.cluster.find_peers()).await?;
         }
-        let configured = self.sources.home_to_store();
+        let configured = self.sources.home_to_store().map(|it| v1::ConfiguredSource {
+            core_level: local.settings.unwrap_or_default().core_level,
+            ..it
+        });
         let configured = configured.filter(|_| self.configured_name.is_some());
         let update = |regions: &mut v1::VolumeRegions| {
             let others = response.mirrors.iter().filter(|it| it.cluster_id != own);

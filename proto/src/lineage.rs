@@ -1,8 +1,12 @@
-//! The rules that say which buckets belong to a volume, who keeps them, and which are still needed.
+//! The rules that say which buckets belong to a volume, who keeps them, which are still needed, and
+//! which source a mirror may follow.
 //!
-//! They are the part of a volume's lineage that mounts and nodes need too. The rules about epochs
-//! are in `heliofs_backup::lineage`, which builds on these. This module is pure.
+//! They are the part of a volume's lineage that mounts and mirrors need too. The rules about
+//! markers are in `heliofs_backup::lineage`, which builds on these. This module is pure.
 
+mod source;
+
+pub use self::source::{Mirrored, Source, is_circular, parting};
 use crate::v1;
 
 /// What the uuids of all buckets of one volume begin with. It is the uuid of the first bucket.
@@ -48,6 +52,18 @@ impl v1::Volume {
     #[doc(hidden)]
     pub fn origin(&self) -> Option<&str> {
         Some(origin(&self.storage.as_ref()?.uuid))
+    }
+}
+
+impl v1::FormerBucket {
+    /// Names a bucket, and leaves out the query of its address, which may be a SAS token.
+    #[doc(hidden)]
+    pub fn of(storage: &v1::StorageConfig) -> Self {
+        let address = storage.bucket.split('?').next().unwrap_or_default();
+        Self {
+            uuid: storage.uuid.clone(),
+            address: address.trim_end_matches('/').to_owned(),
+        }
     }
 }
 

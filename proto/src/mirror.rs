@@ -68,6 +68,20 @@ impl Doing {
         found.map_or("unknown", |(_, name)| name)
     }
 
+    /// The inverse of [`Self::name`].
+    pub fn named(name: &str) -> Self {
+        let found = NAMES.iter().find(|(_, it)| *it == name);
+        found.map_or(Self::Unknown, |(doing, _)| *doing)
+    }
+
+    /// Whether the mirror stays behind until somebody acts, although it reaches its source.
+    pub fn is_blocked(self) -> bool {
+        matches!(
+            self,
+            Self::Waiting | Self::Refused | Self::Upgrade | Self::Stopped
+        )
+    }
+
     /// Whether the mirror is getting closer to its source, or keeping up with it.
     pub fn advances(self) -> bool {
         matches!(self, Self::Loading | Self::CatchingUp | Self::Following)
@@ -94,8 +108,7 @@ impl v1::MirrorStatus {
     /// What replication is doing.
     #[doc(hidden)]
     pub fn doing(&self) -> Doing {
-        let found = NAMES.iter().find(|(_, name)| *name == self.doing);
-        found.map_or(Doing::Unknown, |(doing, _)| *doing)
+        Doing::named(&self.doing)
     }
 
     /// How old the mirror's metadata is at most. `None` if its leader has not measured that.

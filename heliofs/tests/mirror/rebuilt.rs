@@ -152,9 +152,8 @@ fn a_retired_bucket_can_be_used_for_another_volume() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_bucket_has_one_keeper_even_if_the_lost_one_returns() {
+fn a_rebuilt_standby_inherits_its_bucket_and_the_lost_one_cannot_delete_from_it() {
     let mut regions = with_replica();
-    on(&regions.source, "config", &["--deletion-grace", "1s"]).success();
     write(&regions.source, 1);
     let second = mirror_of(&regions.source, &regions.source.url(), 1, &[]);
     catch_up(&regions.source, &regions.mirror, VOLUME);
@@ -172,10 +171,40 @@ fn a_bucket_has_one_keeper_even_if_the_lost_one_returns() {
     wait_complete(&regions.source, &second, VOLUME);
 
     regions.mirror.start_node(0);
-    wait_for_problem(&regions.mirror, "shared-bucket");
-    wait_for_problem(&second, "shared-bucket");
-    on(&regions.mirror, "destroy", &["--yes"]).failure(1, "in this bucket too");
+    wait_for_problem(&regions.mirror, "bucket");
+    on(&regions.mirror, "destroy", &["--yes"]);
     assert_eq!(regions.objects("mirror").len(), 1);
+    wait_for_health(&second);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_former_source_that_returns_keeps_its_objects_and_a_copy_is_not_taken_for_its_bucket() {
+    let mut regions = with_replica();
+    write(&regions.source, 1);
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    regions.source.kill_node(0);
+    on(&regions.mirror, "mirror promote", FORCED).success();
+    let [rebuilt, seeded] =
+        [(); 2].map(|()| mirror_of(&regions.mirror, &regions.mirror.url(), 1, &[]));
+    let (first, copy) = (regions.bucket("source"), regions.bucket("copy"));
+    run(Command::new("cp").arg("-a").args([&first, &copy])).success();
+    for (mirror, bucket) in [(&seeded, &copy), (&rebuilt, &first)] {
+        catch_up(&regions.mirror, mirror, VOLUME);
+        give_bucket(mirror, VOLUME, bucket, &[]).success();
+        assert_eq!(work(mirror)["bucket"]["pulled_bytes"], 0);
+    }
+    assert_ne!(
+        seeded.volume(VOLUME)["uuid"],
+        rebuilt.volume(VOLUME)["uuid"]
+    );
+    work(&regions.mirror);
+
+    regions.source.start_node(0);
+    wait_for_problem(&rebuilt, "shared-bucket");
+    on(&rebuilt, "destroy", &["--yes"]).failure(1, "in this bucket too");
+    assert_eq!(regions.objects("source").len(), 1);
+    wait_for_health(&seeded);
 }
 
 #[test]
@@ -343,6 +372,7 @@ fn a_source_without_a_backup_that_was_restored_misleads_no_cache_and_no_mirror()
     });
     assert_eq!(status["doing"], "refused", "{status}");
     assert_has(regions.mirror.mount(VOLUME), &[1]);
+    wait_for_problem(&regions.source, "slot");
     let problem = wait_for_problem(&regions.mirror, "mirror");
     assert!(
         problem["commands"].to_string().contains("mirror reload"),
@@ -400,4 +430,35 @@ fn a_mount_follows_a_failover_without_waiting_for_its_uploads_to_the_lost_bucket
     // A forced promotion discards what was not committed, and must say so.
     assert!(writer.join().unwrap().is_err());
     assert_has(mirror.mount(VOLUME), &[2]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_promoted_region_that_is_restored_to_its_time_as_a_mirror_loses_nothing() {
+    let mut regions = with_replica();
+    take_image(&mut regions.mirror, 0);
+    on(&regions.mirror, "mirror promote", &[]).success();
+    let (url, token) = (
+        regions.mirror_url(),
+        regions.mirror.token_file.to_str().unwrap(),
+    );
+    on(
+        &regions.source,
+        "mirror rejoin",
+        &["--of", &url, "--of-token-file", token],
+    )
+    .success();
+    write(&regions.mirror, 1);
+    catch_up(&regions.mirror, &regions.source, VOLUME);
+    restore_image(&mut regions.mirror, 0);
+
+    let (former, restored) = (&regions.source, &regions.mirror);
+    wait_for_problem(former, "no-writer");
+    let problem = wait_for_problem(restored, "no-writer");
+    let line = problem["commands"][0]["line"].as_str().unwrap();
+    restored
+        .run(&Vec::from_iter(line.split(' ').skip(1)))
+        .success();
+    assert_has(restored.mount(VOLUME), &[1]);
+    assert_mirror_equal(restored, former, VOLUME);
 }

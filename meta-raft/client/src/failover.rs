@@ -57,7 +57,7 @@ impl Cluster {
         let body = v1::ExchangeRequest {
             volume: volume.to_owned(),
             caller,
-            bucket: None,
+            ..v1::ExchangeRequest::default()
         };
         self.exchange(body).await
     }

@@ -1,11 +1,13 @@
 //! What the followers of mirrored volumes say of themselves: written by whoever follows, shown by `heliofs mirror status`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::limits::MIRROR_SILENT_AFTER;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 
@@ -22,8 +24,8 @@ pub struct MirrorBoard {
     comparisons: Arc<Mutex<BTreeMap<String, v1::MirrorComparison>>>,
     /// The mirrors of this cluster's volumes, by cluster id. They repeat it to each new leader.
     announced: Arc<Mutex<BTreeMap<VolumeId, BTreeMap<u32, Announced>>>>,
-    /// The slots, by volume and name, whose mirrors last reported that they need disk space.
-    needing_space: Arc<Mutex<BTreeSet<(u32, String)>>>,
+    /// The former sources that still respond with the bucket that a promoted volume reads from.
+    former_keepers: Arc<Mutex<BTreeMap<VolumeId, v1::BucketKeeper>>>,
 }
 
 /// What a mirror has said about itself.
@@ -33,6 +35,8 @@ pub(crate) struct Announced {
     pub(crate) by_admin: bool,
     /// See [`v1::BucketKeeper::bucket`].
     pub(crate) bucket: Option<String>,
+    pub(crate) doing: Doing,
+    pub(crate) at: Instant,
 }
 
 impl MirrorBoard {
@@ -107,18 +111,24 @@ impl MirrorBoard {
         self.announced.lock().get(&volume)?.get(&cluster).cloned()
     }
 
-    pub(crate) fn set_needs_space(&self, slot: &v1::MirrorSlot, needs_space: bool) {
-        let (mut all, key) = (self.needing_space.lock(), (slot.volume, slot.name.clone()));
-        if needs_space {
-            all.insert(key);
-        } else {
-            all.remove(&key);
-        }
+    /// What the slot's mirror has said, unless it has fallen silent since.
+    pub(crate) fn just_announced(&self, slot: &v1::MirrorSlot) -> Option<Announced> {
+        let announced = self.announced(VolumeId(slot.volume), slot.cluster_id);
+        announced.filter(|it| it.at.elapsed() <= MIRROR_SILENT_AFTER)
     }
 
-    pub(crate) fn needs_space(&self, slot: &v1::MirrorSlot) -> bool {
-        let key = (slot.volume, slot.name.clone());
-        self.needing_space.lock().contains(&key)
+    /// Records whether a promoted volume's former source still keeps its bucket.
+    #[doc(hidden)]
+    pub fn set_former_keeper(&self, volume: VolumeId, keeper: Option<v1::BucketKeeper>) {
+        let mut all = self.former_keepers.lock();
+        match keeper {
+            Some(keeper) => all.insert(volume, keeper),
+            None => all.remove(&volume),
+        };
+    }
+
+    pub(crate) fn former_keeper(&self, volume: VolumeId) -> Option<v1::BucketKeeper> {
+        self.former_keepers.lock().get(&volume).cloned()
     }
 
     /// Where followers on this node must stop for a moment.
@@ -131,6 +141,6 @@ impl MirrorBoard {
         self.told.lock().clear();
         self.unmirrored.lock().clear();
         self.announced.lock().clear();
-        self.needing_space.lock().clear();
+        self.former_keepers.lock().clear();
     }
 }

@@ -40,21 +40,23 @@ pub(crate) fn is_silent(slot: &v1::MirrorSlot) -> bool {
 }
 
 /// The other regions that are at work on the volume: its own mirrors, and those that its source has
-/// named. Only the leader knows them.
+/// named or else its former source. Only the leader knows them.
 pub(crate) fn keepers(ctx: &Context, volume: VolumeId) -> Vec<v1::BucketKeeper> {
-    let status = ctx.mirrors.status(volume);
-    let status = status.filter(|_| ctx.state.is_mirror(volume));
-    let upstream = status.map(|it| it.keepers).unwrap_or_default();
-    let mut slots = ctx.state.slots(volume);
-    slots.retain(|slot| slot.cluster_id != 0 && !is_silent(slot));
-    let own = slots.into_iter().map(|slot| {
-        let announced = ctx.mirrors.announced(volume, slot.cluster_id);
-        v1::BucketKeeper {
-            cluster_id: slot.cluster_id,
-            bucket: announced.and_then(|it| it.bucket),
+    let mut keepers = if ctx.state.is_mirror(volume) {
+        ctx.mirrors.status(volume).unwrap_or_default().keepers
+    } else {
+        Vec::from_iter(ctx.mirrors.former_keeper(volume))
+    };
+    for slot in ctx.state.slots(volume) {
+        let announced = ctx.mirrors.just_announced(&slot);
+        if slot.cluster_id != 0 && (announced.is_some() || !is_silent(&slot)) {
+            keepers.push(v1::BucketKeeper {
+                cluster_id: slot.cluster_id,
+                bucket: announced.and_then(|it| it.bucket),
+            });
         }
-    });
-    own.chain(upstream).collect()
+    }
+    keepers
 }
 
 /// Whether another region keeps this mirror's replica bucket too. That happens when a region that was

@@ -752,7 +752,6 @@ fn slots_keep_what_they_need_until_they_are_given_up() {
             oldest: Some(position.into()),
             cluster_id: 5,
             core_level: 0,
-            needs_space: false,
         })
     };
     let later = source.region.head();

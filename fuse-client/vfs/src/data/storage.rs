@@ -61,8 +61,8 @@ impl Storage {
         };
         tokio::select! {
             biased;
-            done = work => Some(done),
             () = moved => None,
+            done = work => Some(done),
         }
     }
 

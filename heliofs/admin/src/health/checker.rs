@@ -9,6 +9,7 @@ use blockstore::object::backend::layout::{self, Layout};
 use blockstore::{Bucket, StoreError, StoreOptions};
 use chrono::DateTime;
 use futures::future::BoxFuture;
+use heliofs_proto::lineage::Relation;
 use heliofs_proto::v1::bucket_check::{Outcome, Role};
 use heliofs_proto::v1::{BucketCheck, StorageConfig};
 use meta_client::health::BUCKET_CHECKS_WITHIN;
@@ -135,6 +136,9 @@ async fn probe(wanted: &Wanted, before: Outcome) -> Result<(), (Outcome, String)
     let storage = &wanted.storage;
     match bucket.check_owner().await {
         Ok(()) => {}
+        // A rebuilt region has inherited it with its objects.
+        Err(StoreError::AlreadyExists { .. })
+            if wanted.role == Role::Second && holds_the_volume(&bucket).await => {}
         // The marker says that the volume has moved, or that this is another shard.
         Err(StoreError::Invalid(why)) => return Err((Outcome::Lost, why)),
         Err(error) => return Err((judge(&error, storage, before), error.to_string())),
@@ -154,6 +158,11 @@ async fn probe(wanted: &Wanted, before: Outcome) -> Result<(), (Outcome, String)
         Err(StoreError::Denied { .. }) if !uses_stored_credentials(storage) => Ok(()),
         Err(error) => Err((Outcome::Unwritable, error.to_string())),
     }
+}
+
+async fn holds_the_volume(bucket: &Bucket) -> bool {
+    let owner = bucket.owner().await;
+    matches!(owner, Ok(Some(owner)) if Relation::of(&owner, bucket.uuid()) == Relation::Data)
 }
 
 fn open(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use heliofs_proto::ids::Position;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1;
 use heliofs_proto::v1::bucket_check::{Outcome, Role};
 
@@ -228,7 +229,8 @@ pub struct Slot {
     pub applied: Position,
     pub complete: Position,
     pub silent_ms: u64,
-    pub needs_space: bool,
+    /// What its mirror has just said.
+    pub doing: Option<Doing>,
 }
 
 #[derive(Clone)]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::{BoxFuture, join_all};
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, TokenKind, admin_object::Is};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterError, ClusterOptions, MetaUrl};
@@ -377,7 +378,7 @@ fn volume(
         |SlotStatus {
              slot,
              silent_ms,
-             needs_space,
+             doing,
              ..
          }| Slot {
             name: slot.mirror.clone(),
@@ -387,7 +388,7 @@ fn volume(
             applied: slot.applied,
             complete: slot.complete,
             silent_ms: *silent_ms,
-            needs_space: *needs_space,
+            doing: doing.as_deref().map(Doing::named),
         },
     );
     let mut volume = Volume {

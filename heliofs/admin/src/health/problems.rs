@@ -326,13 +326,12 @@ fn role(list: &mut List, all: &Deployment, region: &Region, volume: &Volume) {
                 "Roll it forward",
                 format!("backup recover {meta} --in-place"),
             );
-        } else {
-            // An address from the bucket is never suggested, because the command sends a token there.
-            problem.run(
-                "Make it a mirror of the cluster that writes it",
-                rejoin("SOURCE"),
-            );
         }
+        // An address from the bucket is never suggested, because the command sends a token there.
+        problem.run(
+            "If another cluster writes it now, follow that one",
+            rejoin("SOURCE"),
+        );
     } else if let Some(of) = demoted {
         let successor = all.at(&of.source, region);
         let successor = successor.map_or_else(|| text::redact(&of.source), |it| it.name.clone());
@@ -494,6 +493,7 @@ fn slots(list: &mut List, region: &Region, volume: &Volume) {
             text::quote(&slot.name)
         );
         let delete = format!("mirror delete {arguments}");
+        let is_silent = Duration::from_millis(slot.silent_ms) > MIRROR_SILENT_AFTER;
         if let Some(why) = &slot.invalid {
             let why = text::sentence(why);
             list.add(Level::Warning, "slot", format!("{who} is invalid"))
@@ -503,18 +503,15 @@ fn slots(list: &mut List, region: &Region, volume: &Volume) {
             list.add(Level::Warning, "slot", format!("{who} is paused"))
                 .detail("Its mirror receives no changes.")
                 .run("Resume it", format!("mirror resume {arguments}"));
-        } else if Duration::from_millis(slot.silent_ms) > MIRROR_SILENT_AFTER {
+        } else if let Some(doing) = slot.doing.filter(|it| it.is_blocked() || is_silent) {
+            list.add(Level::Warning, "slot", format!("{who} does not advance"))
+                .detail(format!("Its mirror shows `{doing}`."))
+                .run("See why", "status MIRROR".to_owned());
+        } else if is_silent {
             let silence = text::millis(slot.silent_ms);
             list.add(Level::Warning, "slot", format!("{who} is silent"))
                 .detail(format!("Its mirror last reported {silence} ago. The slot retains log and deleted objects."))
                 .run("If the mirror is gone for good", delete);
-        } else if slot.needs_space {
-            list.add(Level::Warning, "slot", format!("{who} does not advance"))
-                .detail("Its mirror waits for free space on its metadata disks.")
-                .run(
-                    "Copy the mirror's backlog",
-                    format!("mirror worker MIRROR/{}", text::quote(&volume.name)),
-                );
         }
     }
 }
@@ -523,19 +520,25 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
     let (level, state) = mirror.state();
     let (name, meta) = (&mirror.volume.name, mirror.region.meta_of(mirror.volume));
     let (place, source) = (&mirror.region.name, mirror.source_name());
+    let no_writer = || format!("No region accepts writes to {name}");
+    if status.is_circular && level != Level::Unknown {
+        list.add(Level::Critical, "no-writer", no_writer())
+            .detail(format!("{place} and {source} are mirrors of each other."))
+            .run(
+                "Make this one the source",
+                format!("mirror promote {meta} --force --i-know-the-source-is-dead"),
+            );
+        return;
+    }
     if level == Level::Ok && status.lacks_writer {
-        list.add(
-            Level::Critical,
-            "no-writer",
-            format!("No region accepts writes to {name}"),
-        )
-        .detail(format!(
-            "{source} has handed it over, and that promotion has not finished."
-        ))
-        .run(
-            "If it was meant for this mirror, finish it",
-            format!("mirror promote {meta}"),
-        );
+        list.add(Level::Critical, "no-writer", no_writer())
+            .detail(format!(
+                "{source} has handed it over, and that promotion has not finished."
+            ))
+            .run(
+                "If it was meant for this mirror, finish it",
+                format!("mirror promote {meta}"),
+            );
     }
     if matches!(level, Level::Ok | Level::Unknown) {
         return;
@@ -579,7 +582,7 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
             "Create a token for the mirror's --mirror-token-file",
             format!("admin create token {source_meta} {theirs} --for replication"),
         ),
-        Doing::Refused if status.detail.contains("mirror reload") => problem.run(
+        Doing::Refused if status.detail.contains("mirror reload") => problem.run("To keep what only this mirror has, stop the source and rehearse the failover", mirror.forced_dry_run()).run(
             "After you have copied the files that only this mirror has, accept the source's history",
             format!("mirror reload {meta}"),
         ),
@@ -594,7 +597,7 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
             ),
         _ => problem.run("Watch it", format!("mirror status {meta} --watch")),
     };
-    if matches!(doing, Doing::CutOff | Doing::Retrying) {
+    if matches!(doing, Doing::CutOff | Doing::Retrying | Doing::Refused) {
         let rejoin = format!("mirror rejoin {meta} --of SOURCE");
         problem.run(
             "If another cluster writes the volume now, follow that one",

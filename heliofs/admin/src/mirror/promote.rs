@@ -242,7 +242,7 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         writable = credentials::choose(options, &here, None)?;
         // What is dead takes its time to be found so. Nothing is told before the source is.
         let (dead, reached) = tokio::join!(
-            expect_dead(&source.cluster, &source.volume, &mirror),
+            expect_dead(&source.cluster, &source.volume, target, &here),
             reach_buckets(&writable)
         );
         dead?;

@@ -50,8 +50,8 @@ pub struct SlotStatus {
     pub log_bytes: u64,
     /// Milliseconds since the mirror last reported.
     pub silent_ms: u64,
-    /// Whether the mirror applies nothing until its metadata disks have more free space.
-    pub needs_space: bool,
+    /// What the mirror has just said that it is doing, as in `mirror status`.
+    pub doing: Option<String>,
 }
 
 /// What to do with a slot.
@@ -130,7 +130,7 @@ pub async fn list(cluster: &Cluster, volume: Option<&str>) -> Result<Vec<SlotSta
         head: position(status.head),
         log_bytes: status.log_bytes,
         silent_ms: status.silent_ms,
-        needs_space: status.needs_space,
+        doing: Some(status.doing).filter(|it| !it.is_empty()),
     });
     Ok(slots.collect())
 }

@@ -111,12 +111,13 @@ impl AdminService {
                     true => self.ctx.state.slot_index(&slot).map_err(internal)?,
                     false => None,
                 };
+                let doing = self.ctx.mirrors.just_announced(&slot).map(|it| it.doing);
                 slots.push(v1::SlotStatus {
                     volume: volume.name.clone(),
                     head,
                     log_bytes: index.map_or(0, |index| bytes_from(&self.raft.log, index)),
                     silent_ms: u64::try_from((now - slot.reported) / 1_000_000).unwrap_or(0),
-                    needs_space: self.ctx.mirrors.needs_space(&slot),
+                    doing: doing.map_or("", Doing::name).to_owned(),
                     slot: Some(slot),
                 });
             }
@@ -151,11 +152,10 @@ impl AdminService {
 
     pub(super) async fn slot_reported(&self, report: v1::SlotReport) -> Answer<v1::MirrorSlot> {
         let (volume, mirror) = (report.volume, report.name.clone());
-        let (core_level, needs_space) = (report.core_level, report.needs_space);
+        let core_level = report.core_level;
         match self.change(volume, Op::SlotReport(report)).await? {
             LocalReply::Slot(slot, _) => {
                 self.ctx.core_levels.reported(&slot, core_level);
-                self.ctx.mirrors.set_needs_space(&slot, needs_space);
                 let head = self.ctx.state.position(VolumeId(slot.volume));
                 let volume = self.ctx.state.volume(VolumeId(slot.volume));
                 Ok(Response::new(v1::MirrorSlot {

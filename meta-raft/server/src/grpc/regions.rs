@@ -1,6 +1,7 @@
 //! The Regions service, through which the clusters of a volume find each other after a promotion.
 
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::regions_server::Regions;
 use heliofs_proto::v1::{self, local_command::Op, slot_change::Change};
 use tonic::{Request, Response, Status};
@@ -144,6 +145,8 @@ impl Regions for AdminService {
                 url: caller.url,
                 by_admin: grant.is_admin(),
                 bucket: ask.bucket.filter(|it| it.len() <= TEXT_BYTES_MAX),
+                doing: Doing::named(&ask.doing),
+                at: std::time::Instant::now(),
             };
             let board = &self.ctx.mirrors;
             board.announce(id, caller.cluster_id, announced, &slots);

@@ -623,7 +623,6 @@ fn a_mirror_that_copies_slowly_costs_its_source_objects_and_no_log() {
             oldest: Some(before.into()),
             cluster_id: 5,
             core_level: 0,
-            needs_space: false,
         }));
     assert_eq!(source.region.state.slots_horizon(VOLUME), Some(before));
     assert_eq!(source.region.state.slots_index().unwrap(), None);

@@ -7,6 +7,7 @@ use blockstore::object::backend::layout;
 use blockstore::object::marker::checksum;
 use blockstore::{Bucket, StoreError, StoreOptions};
 use heliofs_proto::ids::Position;
+use heliofs_proto::lineage::Relation;
 use heliofs_proto::v1::{self, StorageConfig};
 use mirror_sync::fence::{self, TakeError};
 use serde::{Deserialize, Serialize};
@@ -78,6 +79,14 @@ pub fn open(storage: &StorageConfig, prefix: &str) -> Result<Bucket> {
 pub async fn markers(bucket: &Bucket) -> Result<Lineage> {
     let moved_to = match bucket.check_owner().await {
         Err(error @ StoreError::Invalid(_)) => Some(bucket.moved_to().await?.ok_or(error)?),
+        // A rebuilt region has inherited the bucket. What it says about the epochs still holds.
+        Err(error @ StoreError::AlreadyExists { .. }) => {
+            let owner = bucket.owner().await?.unwrap_or_default();
+            if Relation::of(&owner, bucket.uuid()) != Relation::Data {
+                return Err(error);
+            }
+            None
+        }
         checked => checked.map(|()| None)?,
     };
     let location = bucket.get_optional(LOCATION_NAME, BYTES);

@@ -1,15 +1,20 @@
 //! Makes a prefix the replica bucket of a mirror, or explains why it cannot be one.
 
+use std::time::{Duration, Instant};
+
 use blockstore::{Bucket, Kind, StoreError};
 use heliofs_backup::lineage::{Adoption, Candidate, Lineage, evidence};
 use heliofs_proto::lineage::Relation;
-use heliofs_proto::v1::{StorageConfig, Volume};
+use heliofs_proto::v1::{FormerBucket, StorageConfig, Volume};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 
 use crate::volume::guard::{self, Authority, Prefix};
 use crate::volume::lookup::prefix;
 use crate::volume::storage::{self, store_options};
+
+const FOLLOWS_WITHIN: Duration = Duration::from_secs(10);
+const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// A request to use the bucket `own` for the mirror `volume`.
 pub(super) struct Claim<'a> {
@@ -44,7 +49,14 @@ impl Claim<'_> {
         let Some(marked) = marked else {
             return self.mark(&bucket, None).await;
         };
-        match self.verdict(&marked).await? {
+        let mut verdict = self.verdict(&marked).await?;
+        // A mirror that has just loaded the volume follows within a second.
+        let deadline = Instant::now() + FOLLOWS_WITHIN;
+        while verdict == Adoption::Unknown && Instant::now() < deadline {
+            tokio::time::sleep(ASK_EVERY).await;
+            verdict = self.verdict(&marked).await?;
+        }
+        match verdict {
             Adoption::Adopt => {
                 storage::qualify(&bucket, self.own).await?;
                 // A shard may have lost its marker, and its objects with it.
@@ -63,8 +75,13 @@ impl Claim<'_> {
                 self.own.bucket
             ))
             .hint("the replica bucket must be a different bucket, in the mirror's region")),
-            // It was seeded with a copy of the source bucket, including its marker.
-            Adoption::OfSource => self.mark(&bucket, Some(&marked)).await,
+            // A bucket that was seeded with a copy of the source bucket has its marker too.
+            Adoption::OfSource | Adoption::Inherit => self.mark(&bucket, Some(&marked)).await,
+            Adoption::Unknown => Err(Error::new(format!(
+                "cannot tell whether another region keeps {}, because the mirror is not following its source",
+                self.own.bucket
+            ))
+            .hint("nothing was changed; try again when `heliofs mirror status` shows `following`")),
             Adoption::Foreign if self.force => self.take_over(&bucket).await,
             Adoption::Foreign => Err(Error::new(format!(
                 "the bucket holds data of another volume `{}`",
@@ -85,13 +102,13 @@ impl Claim<'_> {
             .as_ref()
             .and(self.volume.storage.as_ref());
         let status = self.target.cluster.mirror_status(Some(&self.target.volume));
-        let keepers = Vec::from_iter(status.await?.into_iter().flat_map(|it| it.keepers));
+        let status = status.await?.pop().unwrap_or_default();
+        let storage = StorageConfig {
+            uuid: marked.to_owned(),
+            ..self.own.clone()
+        };
         let mut lineage = Lineage::default();
         if Relation::of(marked, &self.source.uuid) == Relation::Data {
-            let storage = StorageConfig {
-                uuid: marked.to_owned(),
-                ..self.own.clone()
-            };
             match evidence::markers(&evidence::open(&storage, prefix(self.volume))?).await {
                 // Only a later shard has kept its marker.
                 Err(StoreError::NotFound { .. }) => {}
@@ -99,11 +116,11 @@ impl Claim<'_> {
             }
         }
         Ok(lineage.adoption(&Candidate {
-            marked,
+            marked: &FormerBucket::of(&storage),
             source: &self.source.uuid,
             replica: replica.map(|it| it.uuid.as_str()),
             head: self.volume.position.unwrap_or_default().into(),
-            keepers: &keepers,
+            status: &status,
         }))
     }
 

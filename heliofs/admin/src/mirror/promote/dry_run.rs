@@ -262,7 +262,7 @@ impl Report {
                 }
                 self.loss = Loss::known(&status, applied);
                 if let Source::Asked(source) = source {
-                    self.require(expect_dead(&source.cluster, &source.volume, &mirror).await);
+                    self.require(expect_dead(&source.cluster, &source.volume, target, here).await);
                 }
                 (checks::forced(options, here), None)
             }

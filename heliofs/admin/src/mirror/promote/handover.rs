@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
+use heliofs_proto::lineage::is_circular;
 use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
@@ -44,9 +45,16 @@ pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Result<(
 pub(super) async fn expect_dead(
     source: &Cluster,
     volume: &str,
-    mirror: &v1::MirrorOf,
+    target: &Target,
+    here: &v1::Volume,
 ) -> Result<()> {
+    let mirror = here.mirror.clone().unwrap_or_default();
+    let (own, head) = (
+        target.cluster.status().await?.cluster_id,
+        here.position.unwrap_or_default(),
+    );
     match guard::presence(source, volume).await {
+        Presence::Present(theirs) if is_circular(&theirs, own, head.into()) => Ok(()),
         // It has stopped for good, and knows no successor.
         Presence::Present(theirs)
             if theirs

@@ -163,7 +163,7 @@ impl Move {
         match bucket.claim_marker(&new.uuid).await {
             Err(StoreError::AlreadyExists { .. }) => {
                 return Err(Error::new(format!(
-                    "{} holds data of another volume `{prefix}`",
+                    "{} holds data of another volume `{prefix}`, or of another region of this one",
                     new.bucket
                 ))
                 .with_kind(ErrorKind::AlreadyExists)

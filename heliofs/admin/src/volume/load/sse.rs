@@ -20,8 +20,8 @@ pub(crate) fn apply(
     Ok(storage)
 }
 
-/// Calls [`report`] unless an encryption is `wanted`, and tests one that is new to the volume's own
-/// `bucket`. The test stores an object, so a drill must not call this.
+/// Calls [`report`] unless an encryption is `wanted`, and probes the volume's own `bucket` if it or
+/// its encryption is new to the cluster. The probe stores an object, so a drill must not call this.
 pub(crate) async fn check(
     wanted: Option<&ServerSideEncryption>,
     recorded: &StorageConfig,
@@ -37,6 +37,8 @@ pub(crate) async fn check(
         crate::volume::storage::qualify(bucket, now)
             .await
             .map_err(|error| error.hint(advice(in_place)))?;
+    } else if !in_place {
+        crate::volume::storage::qualify(bucket, now).await?;
     }
     Ok(())
 }

@@ -169,6 +169,10 @@ impl Target for NodeTarget {
         self.0.mirrors.set_several_sources(several);
     }
 
+    fn publish_former_keeper(&self, volume: VolumeId, keeper: Option<v1::BucketKeeper>) {
+        self.0.mirrors.set_former_keeper(volume, keeper);
+    }
+
     fn volumes(&self) -> Vec<v1::Volume> {
         self.0.state.volumes()
     }
