@@ -106,9 +106,7 @@ impl Account {
             if !is_allowed || lists_volumes || creates && (is_plain || has_wrong_key) {
                 return Some((403, "AccessDenied"));
             }
-            // Every object of the mock has the ETag "x".
-            let is_stale = head.contains("\nif-match:") && !head.contains("\nif-match: \"x\"");
-            is_stale.then_some((412, "PreconditionFailed"))
+            None
         });
         account
             .run(

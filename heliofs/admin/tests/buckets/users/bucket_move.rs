@@ -25,7 +25,11 @@ fn row(changes: &'static [&'static str]) -> Row {
                     .all(|id| objects.contains_key(&path("new", *id)))
         },
         // A volume may leave a bucket that rejects writes, whose marker then stays as it is.
-        view: |path, content| (path != OLD_MARKER).then(|| content.clone()),
+        // A probe that cannot be removed is only worth a warning, as for `sync`.
+        view: |path, content| {
+            let is_probe = path.contains("/.heliofs-volume-probe-");
+            (path != OLD_MARKER && !is_probe).then(|| content.clone())
+        },
         latency: LATENCY,
         ..Row::changing(changes)
     }
