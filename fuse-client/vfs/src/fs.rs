@@ -484,7 +484,7 @@ impl Fs {
         self.kernel.lookup_by(thread, parent, name).await
     }
 
-    /// The volume's data is in `store` from now on. What is on its way into the one before is committed nevertheless.
+    /// The volume's data is in `store` from now on. Uploads and reads that wait for the one before start again.
     pub fn move_to(&self, store: Arc<SegmentStore>) {
         self.data.move_to(store)
     }
