@@ -62,7 +62,9 @@ pub(super) struct Tail {
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<Vote>,
-    committed: Option<LogId>,
+    pub(super) committed: Option<LogId>,
+    /// The writer will look at `committed` soon without being told.
+    pub(super) is_committed_watched: bool,
 }
 
 fn entry_bytes(entry: &Entry) -> usize {
@@ -411,8 +413,12 @@ impl LogStore {
 
     /// Remembers the commit index, at the next append or soon.
     pub fn save_committed(&self, committed: Option<LogId>) -> std::io::Result<()> {
-        self.tail().committed = committed;
-        self.job(Job::Committed(committed))
+        let mut tail = self.tail();
+        tail.committed = committed;
+        if std::mem::replace(&mut tail.is_committed_watched, true) {
+            return Ok(());
+        }
+        self.job(Job::Committed)
     }
 
     /// Removes all entries after `keep`; durable on return.
@@ -595,6 +601,7 @@ fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<Tail, OpenError> {
         purged,
         vote,
         committed,
+        is_committed_watched: false,
     };
     let mut expected = tail.first();
     let first = entry_key(expected);

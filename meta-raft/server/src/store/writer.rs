@@ -42,7 +42,8 @@ pub(super) enum Job {
         upto: LogId,
         done: Done,
     },
-    Committed(Option<LogId>),
+    /// The commit index has changed while the writer was not watching it.
+    Committed,
     Stop(Done),
 }
 
@@ -68,26 +69,40 @@ pub(super) fn run(jobs: Receiver<Job>, shared: Arc<Shared>) {
     let mut batch = Batch::default();
     // After a failed write RocksDB's state is not known: nothing may be acknowledged any more.
     let mut failed: Option<std::io::ErrorKind> = None;
+    let mut saved = shared.tail.lock().committed;
+    let mut is_watching = false;
     loop {
-        let job = match batch.committed {
-            Some(_) => jobs.recv_timeout(COMMITTED_DELAY_MAX),
-            None => jobs.recv().map_err(RecvTimeoutError::from),
+        let job = if is_watching {
+            jobs.recv_timeout(COMMITTED_DELAY_MAX)
+        } else {
+            jobs.recv().map_err(RecvTimeoutError::from)
         };
-        if matches!(job, Err(RecvTimeoutError::Disconnected)) {
-            return;
+        let (committed, has_timed_out) = {
+            let mut tail = shared.tail.lock();
+            // Each commit would otherwise wake this thread a second time.
+            is_watching = job.is_ok() || tail.committed != saved;
+            tail.is_committed_watched = is_watching;
+            (tail.committed, job.is_err())
+        };
+        match job {
+            Ok(job) => batch.add(job, &shared.seal),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
         }
-        if let Ok(job) = job {
-            batch.add(job, &shared.seal);
-            while batch.bytes < BATCH_BYTES_MAX
-                && batch.stop.is_none()
-                && let Ok(job) = jobs.try_recv()
-            {
-                batch.add(job, &shared.seal);
+        // The entries up to `committed` were queued before it was read, and it must not be on disk
+        // without them.
+        let mut is_drained = false;
+        while batch.bytes < BATCH_BYTES_MAX && !is_drained {
+            match jobs.try_recv() {
+                Ok(_) if batch.stop.is_some() => break,
+                Ok(job) => batch.add(job, &shared.seal),
+                Err(_) => is_drained = true,
             }
-            if !batch.is_awaited() {
-                // A commit index alone: it may wait for company.
-                continue;
-            }
+        }
+        if is_drained && committed != saved && (batch.is_awaited() || has_timed_out) {
+            (batch.committed, saved) = (committed, committed);
+        } else if !batch.is_awaited() {
+            continue;
         }
         if batch.write(&shared, &mut failed) {
             return;
@@ -137,7 +152,7 @@ impl Batch {
                     .delete_range(entry_key(0), entry_key(upto.index + 1));
                 self.completions.push(Completion::Done(done));
             }
-            Job::Committed(committed) => self.committed = committed,
+            Job::Committed => {}
             Job::Stop(done) => self.stop = Some(done),
         }
     }
