@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::tick::Ticks;
 use meta_client::{Cluster, ClusterOptions, Token};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -213,11 +214,10 @@ impl Term<'_> {
         let mut followers = JoinSet::new();
         let mut running: BTreeMap<String, (Option<Flagged>, AbortHandle)> = BTreeMap::new();
         let mut reported = BTreeMap::new();
-        let mut ticks = tokio::time::interval(LOOK_EVERY);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(LOOK_EVERY);
         loop {
             tokio::select! {
-                _ = ticks.tick() => {}
+                () = ticks.tick() => {}
                 Ok(()) = listings.changed() => {}
                 Some(ended) = followers.join_next() => {
                     if let Err(error) = ended && error.is_panic() {

@@ -27,6 +27,8 @@ pub mod process;
 mod retention;
 #[doc(hidden)]
 pub mod task;
+#[doc(hidden)]
+pub mod tick;
 
 /// Messages and services of wire version 1, generated from the `.proto` files; their comments are the documentation.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]

@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::tick::next_tick;
 use heliofs_proto::v1::{self, change::Op as Change, command::Op};
 use meta_core::{Corruption, query};
 use parking_lot::Mutex;
@@ -97,7 +98,10 @@ impl Account {
         }
         for request in &frame.requests {
             if let Some(v1::request::Body::Command(command)) = &request.body {
-                let data = inline_data(command);
+                let data = InlineData {
+                    is_pipelined: command.acknowledged_below < command.sequence,
+                    ..inline_data(command)
+                };
                 self.budget.lock().command(self.stream, data, now);
             }
         }
@@ -125,7 +129,10 @@ impl Account {
         let is_reply = |it: &v1::Response| matches!(it.body, Some(v1::response::Body::Reply(_)));
         if let Some(welcome) = &mut frame.welcome {
             welcome.inline_limit = Some(self.limit());
-        } else if frame.pong != 0 || frame.responses.iter().any(is_reply) {
+        } else if frame.responses.iter().any(is_reply) {
+            self.budget.lock().replied(self.stream);
+            frame.inline_limit = Some(self.limit());
+        } else if frame.pong != 0 {
             frame.inline_limit = Some(self.limit());
         }
     }
@@ -208,7 +215,7 @@ pub(crate) async fn run(leader: Arc<Leader>) {
                 .damage
                 .report("a volume's inline charge", &corruption);
         }
-        tokio::time::sleep(PERIOD).await;
+        next_tick(PERIOD).await;
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::tick::next_tick;
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::limits::core_level_known;
 use meta_core::{Corruption, query};
@@ -103,7 +104,7 @@ pub(crate) async fn run(ctx: Context, admin: RaftAdmin, cancel: CancellationToke
     let looks = async {
         // Not at the first ones: mirrors have yet to report.
         for number in TELL_EVERY - 10.. {
-            tokio::time::sleep(LOOK_EVERY).await;
+            next_tick(LOOK_EVERY).await;
             if ctx.leadership.borrow().leading().is_none() {
                 ctx.core_levels.forget();
                 continue;

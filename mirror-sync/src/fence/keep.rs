@@ -9,6 +9,7 @@ use blockstore::object::{Register, Written};
 use futures::future::BoxFuture;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::tick::{TICK, Ticks};
 use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -18,7 +19,7 @@ use super::{TURNS_PER_LEASE, VERSIONED, lease, open_with, prefix, renewal_timeou
 use crate::target::{Standing, Target};
 
 /// How often volumes are looked at that may have got, or lost, a fence store.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Duration = TICK;
 
 /// Before the next try after a failure.
 const RETRY: Duration = Duration::from_millis(200);
@@ -68,11 +69,10 @@ impl Keeper {
     async fn rule(&self) {
         let mut tasks = JoinSet::new();
         let mut running: BTreeMap<VolumeId, (v1::Volume, AbortHandle)> = BTreeMap::new();
-        let mut ticks = tokio::time::interval(LOOK_EVERY);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(LOOK_EVERY);
         loop {
             tokio::select! {
-                _ = ticks.tick() => {}
+                () = ticks.tick() => {}
                 Some(ended) = tasks.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
                         tracing::error!(%error, "the task that renews a fence marker failed; restarting it");

@@ -4,7 +4,7 @@
 //! together fit into a token bucket, and into what the volume and the cluster may still store.
 //! A window is only a part of what is free, so something is left for the next stream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::VolumeId;
@@ -46,6 +46,8 @@ pub(super) struct InlineData {
     pub(super) bytes: u64,
     /// Whether some of it has to move to the bucket later.
     pub(super) needs_allowance: bool,
+    /// Whether the client has sent it before it had the replies to all earlier commands.
+    pub(super) is_pipelined: bool,
 }
 
 /// The sums of a volume or of the cluster.
@@ -116,6 +118,8 @@ pub(super) struct Budget {
     cluster: Pool,
     volumes: BTreeMap<VolumeId, Pool>,
     streams: BTreeMap<StreamId, Stream>,
+    /// The streams that have sent inline data since their last reply.
+    committing: BTreeSet<StreamId>,
 }
 
 impl Budget {
@@ -131,6 +135,7 @@ impl Budget {
             cluster: Pool::default(),
             volumes: BTreeMap::new(),
             streams: BTreeMap::new(),
+            committing: BTreeSet::new(),
         }
     }
 
@@ -164,6 +169,7 @@ impl Budget {
             pool.active_streams -= u64::from(stream.is_active());
         }
         self.streams.remove(&id);
+        self.committing.remove(&id);
     }
 
     /// The client has spent `total` bytes since the stream began.
@@ -184,15 +190,25 @@ impl Budget {
 
     /// The stream has sent a command.
     pub(super) fn command(&mut self, id: StreamId, data: InlineData, now: Instant) {
+        // One file at a time is no flood at any rate, because others never queue behind more.
+        let is_alone = data.files == 1 && !data.is_pipelined && self.committing.is_empty();
+        self.committing.extend((data.files > 0).then_some(id));
         let (stream, pools) = self.parts(id);
         for pool in pools {
             pool.active_streams += u64::from(!stream.is_active());
         }
         stream.sent_command[0] = true;
-        stream.load.cost += data.files * COMMAND_COST + data.bytes;
+        if !is_alone {
+            stream.load.cost += data.files * COMMAND_COST + data.bytes;
+        }
         if data.needs_allowance {
             self.charge(id, COMMAND_COST, now);
         }
+    }
+
+    /// The stream gets the reply to a command.
+    pub(super) fn replied(&mut self, id: StreamId) {
+        self.committing.remove(&id);
     }
 
     pub(super) fn is_paced(&self, id: StreamId) -> bool {

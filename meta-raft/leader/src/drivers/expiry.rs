@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::task::spawn_boxed;
+use heliofs_proto::tick::Ticks;
 use meta_core::limits::CORE_LEVEL_CONDITIONS;
 use meta_core::query;
 
@@ -22,8 +23,7 @@ const STALL: Duration = Duration::from_secs(1);
 pub(super) async fn run(leader: Arc<Leader>) {
     let timeout = leader.hub.timings().timeout;
     let every = LOOK_EVERY.min(timeout / 20).max(Duration::from_millis(1));
-    let mut ticks = tokio::time::interval(every);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = Ticks::new(every);
     let mut looked = Instant::now();
     loop {
         ticks.tick().await;

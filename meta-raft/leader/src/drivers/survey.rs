@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::tick::{TICK, next_tick};
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::query::{self, PAGE_MAX};
 use meta_core::{Corruption, View, keys};
@@ -17,7 +18,7 @@ use crate::hub::{Hub, VolumeSessions};
 use crate::soft::Wake;
 
 /// With a page of orphans each time, this keeps the reaper busy.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const LOOK_EVERY: Duration = TICK;
 
 /// Bounds the record. A survey with more open orphans does not outlast its leader.
 const OPEN_MAX: usize = 1 << 16;
@@ -26,7 +27,7 @@ const OPEN_MAX: usize = 1 << 16;
 /// volume's fence store.
 pub(crate) async fn run(leader: Arc<Leader>) {
     let (mut busy, mut steps) = (BTreeSet::<u32>::new(), FuturesUnordered::new());
-    let mut next_look = tokio::time::Instant::now() + LOOK_EVERY;
+    let mut next_look = next_tick(LOOK_EVERY).deadline();
     loop {
         tokio::select! {
             biased;
@@ -34,7 +35,7 @@ pub(crate) async fn run(leader: Arc<Leader>) {
                 busy.remove(&id);
             }
             () = tokio::time::sleep_until(next_look) => {
-                next_look = tokio::time::Instant::now() + LOOK_EVERY;
+                next_look = next_tick(LOOK_EVERY).deadline();
                 for volume in leader.hub.volumes() {
                     if busy.insert(volume.id.0) {
                         steps.push(serve(&leader, volume));

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use heliofs_proto::tick::Ticks;
 use heliofs_proto::v1::log_item::Item;
 
 use crate::sessions::Context;
@@ -15,8 +16,7 @@ const IDLE_TIMES: u32 = 5;
 
 /// Runs until dropped.
 pub(super) async fn run(ctx: Context) {
-    let mut ticks = tokio::time::interval(EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = Ticks::new(EVERY);
     let mut tick: u32 = 0;
     loop {
         ticks.tick().await;

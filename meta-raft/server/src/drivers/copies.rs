@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::tick::next_tick;
 use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::{Corruption, query};
 
@@ -32,7 +33,7 @@ pub(super) async fn run(ctx: Context) {
         } else if round.contains(&Step::Failed) {
             rest(Step::Failed, began).await;
         } else {
-            tokio::time::sleep(LOOK_EVERY).await;
+            next_tick(LOOK_EVERY).await;
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
 use heliofs_proto::limits::EXTENTS_PER_RESTORE;
+use heliofs_proto::tick::next_tick;
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::{Corruption, View, query};
 use meta_leader::Node;
@@ -32,7 +33,7 @@ pub(super) async fn run(ctx: Context) {
             }
         }
         join_all(passes).await;
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_tick(LOOK_EVERY).await;
     }
 }
 

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use heliofs_proto::ids::UnixNanos;
+use heliofs_proto::tick::{TICK, next_tick};
 use heliofs_proto::v1::{self, log_item::Item};
 use meta_leader::clock::now;
-use tokio::time::sleep;
+use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::sessions::Context;
@@ -15,10 +16,21 @@ use crate::store::State;
 /// How often. An entry of the log each time, as long as the volume changes and copying keeps up.
 const EVERY: Duration = Duration::from_millis(100);
 
+fn pause(has_work: bool) -> Sleep {
+    if has_work {
+        sleep(EVERY)
+    } else {
+        next_tick(TICK)
+    }
+}
+
 /// Lets go of positions that are not needed any more, on every node, until cancelled.
 pub async fn keep(state: State, cancel: CancellationToken) {
-    while cancel.run_until_cancelled(sleep(EVERY)).await.is_some() {
+    let mut has_work = true;
+    while cancel.run_until_cancelled(pause(has_work)).await.is_some() {
+        has_work = false;
         for volume in state.pinned_volumes() {
+            has_work = true;
             if let Err(error) = state.advance_pins(volume) {
                 tracing::warn!(volume = state.name(volume), %error, "cannot read which segments the replica bucket lacks");
             }
@@ -37,11 +49,13 @@ pub async fn keep(state: State, cancel: CancellationToken) {
 /// Runs until dropped.
 pub(super) async fn run(ctx: Context) {
     loop {
+        let mut has_work = false;
         for volume in ctx.hub.volumes() {
             let id = volume.id;
             if !ctx.state.is_dual(id) {
                 continue;
             }
+            has_work = true;
             let complete = match ctx.state.advance_pins(id) {
                 Ok(complete) => complete,
                 Err(error) => {
@@ -71,6 +85,6 @@ pub(super) async fn run(ctx: Context) {
                 volume.soft().show(pin);
             }
         }
-        sleep(EVERY).await;
+        pause(has_work).await;
     }
 }

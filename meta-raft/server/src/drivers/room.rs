@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use heliofs_proto::ids::NodeId;
+use heliofs_proto::tick::Ticks;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::admin::RaftAdmin;
@@ -27,8 +28,7 @@ type Others = BTreeMap<u64, (Voter, Instant)>;
 
 /// Until cancelled.
 pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: CancellationToken) {
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = Ticks::new(LOOK_EVERY);
     let mut others = Others::new();
     let mut asked: Option<Instant> = None;
     let mut transferred: Option<Instant> = None;

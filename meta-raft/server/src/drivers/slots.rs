@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
+use heliofs_proto::tick::Ticks;
 use heliofs_proto::v1::{self, local_command::Op};
 use tokio_util::sync::CancellationToken;
 
@@ -31,8 +32,7 @@ impl SlotDriver {
 
     /// Until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
-        let mut ticks = tokio::time::interval(EVERY);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticks = Ticks::new(EVERY);
         while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
             if self.ctx.leadership.borrow().leading().is_some()
                 && let Err(error) = self.look().await

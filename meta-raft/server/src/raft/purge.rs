@@ -5,6 +5,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use heliofs_proto::tick::Ticks;
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -142,8 +143,7 @@ pub struct PurgeDriver {
 impl PurgeDriver {
     /// Until cancelled. A failure is logged and tried again: the log only grows meanwhile.
     pub async fn run(self, cancel: CancellationToken) {
-        let mut tick = tokio::time::interval(self.retention.check_every);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tick = Ticks::new(self.retention.check_every);
         while cancel.run_until_cancelled(tick.tick()).await.is_some() {
             if let Err(error) = self.look().await {
                 tracing::warn!(%error, "cannot trim the log");

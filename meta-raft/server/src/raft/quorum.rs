@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::tick::next_tick;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +43,7 @@ impl QuorumProbe {
                 let succeeded = reads.probe().await.is_ok();
                 self.record(leads, succeeded);
                 tokio::select! {
-                    () = tokio::time::sleep(PROBE_EVERY) => {}
+                    () = next_tick(PROBE_EVERY) => {}
                     Ok(()) = leadership.changed() => {}
                 }
             }

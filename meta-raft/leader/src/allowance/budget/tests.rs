@@ -63,6 +63,7 @@ impl Cluster {
             files,
             bytes: files * bytes,
             needs_allowance: is_inline,
+            is_pipelined: true,
         };
         self.budget.command(id, data, self.now);
         client.limit = self.budget.grant(id, false, self.now);
@@ -75,6 +76,7 @@ impl Cluster {
             files,
             bytes: files * 2 * KIB,
             needs_allowance: false,
+            is_pipelined: true,
         };
         self.budget.command(id, data, self.now);
     }
@@ -168,6 +170,26 @@ fn a_flood_of_tiny_files_stays_paced_until_it_ends() {
     assert_eq!(cluster.paced_ms(10, [15, 0]), [10_000, 0]);
     cluster.paced_ms(2, [0, 0]);
     assert_eq!(cluster.paced_ms(5, [15, 0]), [0, 0]);
+}
+
+#[test]
+fn writers_of_one_file_at_a_time_flood_only_together() {
+    let is_paced = |writers: u64| {
+        let mut cluster = Cluster::new((0..=writers).map(|_| 1));
+        cluster.run(3, |it, _| {
+            let file = InlineData {
+                files: 1,
+                bytes: 10 * KIB,
+                ..InlineData::default()
+            };
+            it.commit_tiny(0, 0);
+            (1..=writers).for_each(|id| it.budget.command(id, file, it.now));
+            (0..=writers).for_each(|id| it.budget.replied(id));
+        });
+        cluster.budget.is_paced(writers)
+    };
+    assert!(!is_paced(1));
+    assert!(is_paced(8));
 }
 
 #[test]

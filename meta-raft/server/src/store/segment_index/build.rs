@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::tick::Ticks;
 use meta_core::keys::{self, Tag};
 use meta_core::{Corruption, View};
 use rocksdb::WriteBatch;
@@ -25,8 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Runs on every node until `cancel`. Volumes take turns, and together use at most half a core.
 pub(crate) async fn run(state: State, room: Room, cancel: CancellationToken) {
-    let mut looks = tokio::time::interval(LOOK_EVERY);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut looks = Ticks::new(LOOK_EVERY);
     while cancel.run_until_cancelled(looks.tick()).await.is_some() {
         let (state, room, cancel) = (state.clone(), room.clone(), cancel.clone());
         let built = tokio::task::spawn_blocking(move || {
