@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::task::SpawnBoxed;
+use heliofs_proto::tick::Ticks;
 use meta_client::{Event, Session};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
@@ -114,8 +115,7 @@ impl Upkeep {
 
     /// Tells the server of what stays open, or is unused.
     async fn run_reports(self: Arc<Self>) {
-        let mut tick = tokio::time::interval(REPORT_EVERY);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tick = Ticks::new(REPORT_EVERY);
         let mut began = Instant::now();
         while self.unless_stopped(tick.tick()).await.is_some() {
             self.outbox.return_unused();
@@ -153,6 +153,7 @@ impl Upkeep {
     async fn run_events(self: Arc<Self>) {
         loop {
             let session = self.cx.session();
+            session.allow_rest();
             let Some(mut events) = session.events() else {
                 tracing::error!(
                     "the session's event receiver is already taken, so a lost session will not be renewed"

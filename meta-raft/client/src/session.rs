@@ -5,7 +5,7 @@
 //! - `overdue`: replies that arrive after their deadline
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
-//! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
+//! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases; `rest`: fewer pings while idle
 //! - `transfer`: moves the session to another process; `recovery`: continues it after a crash
 //! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `read_leases`, `allowance`, `pulse` (pings): pure parts
 //!
@@ -29,6 +29,7 @@ mod overdue;
 mod pulse;
 mod read_leases;
 mod recovery;
+mod rest;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -407,6 +408,7 @@ impl Session {
     /// Whether cached answers may be used: a ping that was answered after a quorum confirmed the leader was sent less than
     /// one lease ago. False until the first pong after attach. Cheap: one atomic load and one look at the clock.
     pub fn lease_valid(&self) -> bool {
+        self.shared().rest.want_lease();
         self.shared().lease.valid()
     }
 
@@ -418,6 +420,7 @@ impl Session {
 
     /// How much longer [`Session::lease_valid`] holds without another pong: what a cached answer may be passed on for.
     pub fn lease_left(&self) -> Duration {
+        self.shared().rest.want_lease();
         self.shared().lease.left()
     }
 

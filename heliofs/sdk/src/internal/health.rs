@@ -324,7 +324,7 @@ impl SessionHealth {
             return;
         }
         let until = Instant::now() + LEASE_WAIT;
-        while !session.lease_valid() && Instant::now() < until {
+        while !session.is_in_contact() && Instant::now() < until {
             sleep(POLL_SESSION).await;
         }
     }
@@ -334,7 +334,7 @@ impl SessionHealth {
         let about = (welcome.cluster_id, welcome.mirror);
         let result = match probe {
             // The lease proves the same, which spares the leader a request from every mount.
-            None if !welcome.mirror && session.lease_valid() => Ok(()),
+            None if !welcome.mirror && session.is_in_contact() => Ok(()),
             None => check(&session.region(), None).await,
             Some(probe) => probe.check(&session.region(), &welcome).await,
         };

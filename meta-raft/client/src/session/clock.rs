@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::driver::{Shared, wake};
 use super::read_leases::LENT_FOR;
+use super::rest::{self, IDLE_LEASES};
 use super::state::State;
 
 /// The clock's resolution. All operations share one timer, and deadlines are this much late at most.
@@ -20,15 +21,16 @@ const PAUSE_MAX: Duration = LENT_FOR.saturating_add(TICK);
 
 /// Runs until the session ends or its last handle is gone.
 pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
-    let mut pause = Duration::ZERO;
+    let (mut pause, mut reviewed) = (Duration::ZERO, BootInstant::now());
     let (mut stopped, mut ended) = (pin!(stop.cancelled()), pin!(shared.ended.cancelled()));
     loop {
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
+            () = shared.rest.wanted.notified() => {}
             () = &mut stopped => return,
             () = &mut ended => return,
         }
-        pause = look(&shared);
+        pause = look(&shared, &mut reviewed);
     }
 }
 
@@ -60,17 +62,49 @@ fn next_pause(
     TICK * quiet.as_nanos().div_ceil(TICK.as_nanos()) as u32
 }
 
+/// Begins or ends a rest, and returns whether the session rests. `reviewed` is when the use of the
+/// lease was last looked at.
+fn rests(shared: &Shared, reviewed: &mut BootInstant, now: BootInstant) -> bool {
+    let (is_idle, lease) = {
+        let state = shared.state.lock();
+        (
+            state.is_idle(),
+            Duration::from_millis(state.welcome.lease_ms),
+        )
+    };
+    if shared.rests_unless(!is_idle || shared.rest.is_wanted()) {
+        return true;
+    }
+    if now.saturating_duration_since(*reviewed) >= lease * IDLE_LEASES {
+        *reviewed = now;
+        if shared.rest.take_unwanted() && is_idle {
+            shared.begin_rest(now);
+        }
+    }
+    shared.rests_unless(false)
+}
+
 /// Does what is due, and returns how long to sleep.
-fn look(shared: &Shared) -> Duration {
+fn look(shared: &Shared, reviewed: &mut BootInstant) -> Duration {
     let now = BootInstant::now();
     shared.check_lease(now);
-    let mut state = shared.state.lock();
+    let is_resting = rests(shared, reviewed, now);
+    let (op_deadline, mut state) = (shared.options.op_deadline, shared.state.lock());
     let silent = is_silent(&state, now);
-    let completions = state.expire(shared.options.op_deadline, Instant::now());
+    let completions = state.expire(op_deadline, Instant::now());
     state.tend_read_leases(Instant::now());
-    let every = ping_every(&state);
-    state.ping_if_due(every, now);
-    let pause = next_pause(&state, shared.lease.left(), shared.options.op_deadline, now);
+    let pause = if is_resting {
+        let every = rest::ping_every(&state.welcome);
+        state.ping_if_due(every, now);
+        let until_expiry = state.until_expiry(op_deadline, Instant::now());
+        // The ping leaves a moment after it is due, and the next one counts from then.
+        (state.until_ping(every, now) + TICK).min(until_expiry.max(TICK))
+    } else {
+        let every = ping_every(&state);
+        let is_waking = shared.rest.contact.valid_at(now) && !state.awaits_pong();
+        state.ping_if_due(if is_waking { Duration::ZERO } else { every }, now);
+        next_pause(&state, shared.lease.left(), op_deadline, now)
+    };
     wake(state);
     for (caller, outcome) in completions {
         // A caller that has gone away doesn't mind.

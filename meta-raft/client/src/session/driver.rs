@@ -18,6 +18,7 @@ use super::holder::HolderNotice;
 use super::lease::Lease;
 use super::opens::Ticket;
 use super::outgoing::Outgoing;
+use super::rest::{self, Rest};
 use super::state::{AnswerReceiver, Demands, State, Wish};
 use super::{Event, Recalled, SessionOptions};
 use crate::backoff;
@@ -32,6 +33,17 @@ use crate::wire::Received;
 /// waits for a leader.
 const LOOK_PAUSE: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+/// What the session's owner was last told about the lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tenure {
+    Held,
+    /// It was given up, and pongs do not renew it.
+    Resting,
+    /// The rest is over, and the next pong brings it back.
+    Waking,
+    Lost,
+}
 
 /// What handles and tasks share.
 pub(super) struct Shared {
@@ -48,8 +60,9 @@ pub(super) struct Shared {
     pub(super) invalidated_seq: AtomicU64,
     pub(super) confirmations: super::confirmations::Confirmations,
     pub(super) events: Mutex<Option<mpsc::UnboundedSender<Event>>>,
-    /// Whether the lease ran out since its last pong; guards the order of forgetting and renewing.
-    lease_lost: Mutex<bool>,
+    pub(super) rest: Rest,
+    /// Its lock guards the order of forgetting and renewing.
+    tenure: Mutex<Tenure>,
     /// The clock found the leader silent.
     pub(super) leader_silent: Notify,
     /// The owner asks for a new stream.
@@ -83,7 +96,8 @@ impl Shared {
             invalidated_seq: AtomicU64::new(0),
             confirmations: Default::default(),
             events: Mutex::new(None),
-            lease_lost: Mutex::new(true),
+            rest: Rest::new(now),
+            tenure: Mutex::new(Tenure::Lost),
             leader_silent: Notify::new(),
             reconnect: Notify::new(),
             welcomed: Notify::new(),
@@ -350,8 +364,9 @@ impl Shared {
             return;
         };
         // So that the clock doesn't report it as lost on top.
-        *self.lease_lost.lock() = true;
+        *self.tenure.lock() = Tenure::Lost;
         self.lease.revoke();
+        self.rest.contact.revoke();
         self.forget_all();
         for (caller, outcome) in completions {
             // A caller that has gone away doesn't mind.
@@ -396,29 +411,70 @@ impl Shared {
 
     /// Notices that the lease has run out since its last pong; the watcher hears of it before any renewal.
     pub(super) fn check_lease(&self, now: BootInstant) {
-        let mut lost = self.lease_lost.lock();
-        if !*lost && !self.lease.valid_at(now) {
-            *lost = true;
-            self.generation.fetch_add(1, Ordering::AcqRel);
-            if let Some(watcher) = &self.options.watcher {
-                watcher.lease_lost();
-            }
-            self.emit(Event::LeaseLost);
+        let mut tenure = self.tenure.lock();
+        match *tenure {
+            Tenure::Held if !self.lease.valid_at(now) => self.distrust_caches(),
+            Tenure::Resting | Tenure::Waking if !self.rest.contact.valid_at(now) => {}
+            _ => return,
         }
+        *tenure = Tenure::Lost;
+        self.emit(Event::LeaseLost);
+    }
+
+    fn distrust_caches(&self) {
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        if let Some(watcher) = &self.options.watcher {
+            watcher.lease_lost();
+        }
+    }
+
+    /// Gives up the lease of an idle session, if it has one.
+    pub(super) fn begin_rest(&self, now: BootInstant) {
+        let welcome = self.state.lock().welcome.clone();
+        let mut tenure = self.tenure.lock();
+        if *tenure == Tenure::Held {
+            *tenure = Tenure::Resting;
+            self.keep_contact(now, &welcome);
+            self.lease.revoke();
+            self.distrust_caches();
+        }
+    }
+
+    /// Ends a rest if the lease `is_needed`. Returns whether the session still rests.
+    pub(super) fn rests_unless(&self, is_needed: bool) -> bool {
+        let mut tenure = self.tenure.lock();
+        if *tenure == Tenure::Resting && is_needed {
+            *tenure = Tenure::Waking;
+        }
+        *tenure == Tenure::Resting
+    }
+
+    /// The next ping has as long for its pong as one that renews a lease.
+    fn keep_contact(&self, sent: BootInstant, welcome: &v1::Welcome) {
+        let lease = Duration::from_millis(welcome.lease_ms);
+        self.rest
+            .contact
+            .extend(sent, rest::ping_every(welcome) + lease);
     }
 
     /// A pong arrived.
     fn renew_lease(&self, sent: BootInstant, defer_ms: Option<u64>) {
         let now = BootInstant::now();
         self.check_lease(now);
-        let length = Duration::from_millis(self.state.lock().welcome.lease_ms);
-        let mut lost = self.lease_lost.lock();
+        let welcome = self.state.lock().welcome.clone();
+        let mut tenure = self.tenure.lock();
+        if *tenure == Tenure::Resting {
+            return self.keep_contact(sent, &welcome);
+        }
+        let length = Duration::from_millis(welcome.lease_ms);
         let cap = defer_ms.map_or(length, Duration::from_millis);
         self.deferral.extend(sent, length.min(cap));
         self.lease.extend(sent, length);
-        if *lost && self.lease.valid_at(now) {
-            *lost = false;
-            self.emit(Event::LeaseRegained);
+        if *tenure != Tenure::Held && self.lease.valid_at(now) {
+            self.rest.contact.revoke();
+            if std::mem::replace(&mut *tenure, Tenure::Held) == Tenure::Lost {
+                self.emit(Event::LeaseRegained);
+            }
         }
     }
 
@@ -582,6 +638,7 @@ impl Driver {
             // Before anybody hears a hello of ours: the next leader takes it for our word that no cache is in use.
             // The lease cannot return before `resume` has emptied the caches.
             self.shared.lease.revoke();
+            self.shared.rest.contact.revoke();
             self.shared.check_lease(BootInstant::now());
             if !is_suspended {
                 self.shared.emit(Event::Disconnected);

@@ -51,6 +51,10 @@ pub(super) struct Holds {
 }
 
 impl Holds {
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
     pub(super) fn get(&self, ino: u64) -> Option<Hold> {
         self.held.get(&ino).copied()
     }

@@ -72,6 +72,10 @@ pub(super) struct Opens {
 }
 
 impl Opens {
+    pub(super) fn is_empty(&self) -> bool {
+        self.inodes.is_empty()
+    }
+
     /// One more open, unless it must wait.
     pub(super) fn add(&mut self, ino: u64) -> Ticket {
         let open = self.inodes.entry(ino).or_default();

@@ -4,13 +4,19 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures::Stream;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::v1;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, Sleep};
 
 use super::driver::Shared;
+
+/// How long after a command a release waits for a request to travel with. A program that closes
+/// a file usually goes on to the next, and a frame of its own costs both sides a wake-up.
+const LINGER: Duration = Duration::from_millis(10);
 
 /// The outgoing frames of one attempt to attach: its hello, then, once the attempt was accepted, what is queued. It ends
 /// when the attempt is abandoned or breaks, when the session leaves (after the farewell) or is over.
@@ -21,6 +27,8 @@ pub struct Outgoing {
     accepted: Option<oneshot::Receiver<()>>,
     hello: Option<v1::Hello>,
     said_bye: bool,
+    /// Runs from the last frame with a command.
+    linger: Option<Pin<Box<Sleep>>>,
 }
 
 impl Outgoing {
@@ -37,6 +45,7 @@ impl Outgoing {
             accepted: Some(accepted),
             hello: Some(hello),
             said_bye: false,
+            linger: None,
         }
     }
 }
@@ -68,7 +77,17 @@ impl Stream for Outgoing {
             return Poll::Ready(None);
         }
         let confirmed = this.shared.confirmations.take_ready(this.line, context);
+        this.linger
+            .take_if(|it| it.as_mut().poll(context).is_ready());
+        state.is_lingering = this.linger.is_some() && confirmed.is_empty();
         let frame = state.frame(BootInstant::now());
+        if frame.as_ref().is_some_and(has_command) {
+            let until = Instant::now() + LINGER;
+            match &mut this.linger {
+                Some(linger) => linger.as_mut().reset(until),
+                none => *none = Some(Box::pin(tokio::time::sleep_until(until))),
+            }
+        }
         if frame.is_some() || !confirmed.is_empty() {
             return Poll::Ready(Some(v1::ClientFrame {
                 confirmed,
@@ -87,4 +106,9 @@ impl Stream for Outgoing {
         state.sleep(context.waker());
         Poll::Pending
     }
+}
+
+fn has_command(frame: &v1::ClientFrame) -> bool {
+    let is_command = |it: &v1::Request| matches!(it.body, Some(v1::request::Body::Command(_)));
+    frame.requests.iter().any(is_command)
 }

@@ -69,6 +69,10 @@ impl Pulse {
         })
     }
 
+    pub(super) fn awaits_pong(&self) -> bool {
+        !self.unanswered.is_empty()
+    }
+
     /// Whether a ping waits to be sent.
     pub(super) fn is_due(&self) -> bool {
         self.due.is_some()

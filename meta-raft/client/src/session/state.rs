@@ -180,6 +180,8 @@ pub(super) struct State {
     pub(super) activity: Option<v1::ClientActivity>,
     /// Of the task that sends, while it has nothing to do.
     waker: Option<Waker>,
+    /// That task wakes by itself soon, so a release can wait for it or for the next request.
+    pub(super) is_lingering: bool,
     /// The last failure to reach a leader, for messages.
     pub(super) trouble: String,
     /// Why the cluster does not take the session's token, while it does not.
@@ -219,6 +221,7 @@ impl State {
             proxies: None,
             activity: None,
             waker: None,
+            is_lingering: false,
             trouble: "the leader does not respond".to_owned(),
             refused: None,
         }
@@ -641,7 +644,7 @@ impl State {
         }
         self.record_identity();
         self.pulse.begin(now);
-        self.waker = None;
+        (self.waker, self.is_lingering) = (None, false);
         // Reads that nobody waits for any more are not repeated, nor opens that were released before they were answered.
         let opens = &self.opens;
         self.pending
@@ -776,6 +779,17 @@ impl State {
     /// The least time until [`Self::ping_if_due`] makes another ping due.
     pub(super) fn until_ping(&self, every: Duration, now: BootInstant) -> Duration {
         self.pulse.until_next(every, now)
+    }
+
+    pub(super) fn awaits_pong(&self) -> bool {
+        self.pulse.awaits_pong()
+    }
+
+    /// Whether nothing is open, locked or delegated.
+    pub(super) fn is_idle(&self) -> bool {
+        let holds_nothing =
+            self.opens.is_empty() && self.holds.is_empty() && self.locks.holders() == 0;
+        holds_nothing && !self.has_timed_read_leases() && !self.is_provisional
     }
 
     /// Whether the leader has been silent for this long.

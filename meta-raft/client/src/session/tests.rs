@@ -2,6 +2,7 @@
 
 mod opens_and_locks;
 mod overload;
+mod rest;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

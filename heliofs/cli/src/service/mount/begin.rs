@@ -166,7 +166,7 @@ async fn monitor(listen: SocketAddr, client: &Client) -> Outcome {
         unready: Box::new(move || {
             let cut_off =
                 || "the lease has expired: partitioned from the metadata cluster".to_owned();
-            let has_lease = fs.upgrade().is_some_and(|fs| fs.session().lease_valid());
+            let has_lease = fs.upgrade().is_some_and(|fs| fs.session().is_in_contact());
             let unready = health.unready().map(str::to_owned);
             unready.or_else(|| (!has_lease).then(cut_off))
         }),

@@ -23,6 +23,9 @@ impl State {
             frame.ping = self.pulse.take_due(now)?;
             return Some(frame);
         }
+        if !self.has_due_frame() {
+            return None;
+        }
         let mut bytes = 0;
         while bytes < FRAME_BYTES_MAX && self.window.has_room() {
             let Some(id) = self.stalled.pop_front() else {
@@ -156,9 +159,14 @@ impl State {
     /// The sending task, if it sleeps and has something to send. To be woken after the mutex is released. Most closes in a held
     /// directory send nothing, and a wake-up would be much of their cost.
     pub(in crate::session) fn sleeper(&mut self) -> Option<Waker> {
-        let can_go_on = !self.stalled.is_empty() && self.window.has_room();
-        let is_due = !self.outbox.is_empty() || can_go_on || self.pulse.is_due() || self.bye_due();
+        let is_due = self.has_due_frame();
         self.waker.take_if(|_| is_due)
+    }
+
+    fn has_due_frame(&self) -> bool {
+        let may_wait = |out: &Out| self.is_lingering && matches!(out, Out::Release(..));
+        let can_go_on = !self.stalled.is_empty() && self.window.has_room();
+        !self.outbox.iter().all(may_wait) || can_go_on || self.pulse.is_due() || self.leaving()
     }
 }
 
@@ -208,5 +216,28 @@ mod tests {
         sends_all(&mut state);
         assert!(state.leave());
         assert!(state.sleeper().is_some(), "the farewell");
+    }
+
+    #[test]
+    fn a_release_travels_with_the_next_request_while_the_sender_lingers() {
+        let now = BootInstant::now();
+        let mut state = State::new(now);
+        state.attach(1, v1::Welcome::default(), &[], now);
+        state.frame(now);
+        state.sleep(Waker::noop());
+        state.is_lingering = true;
+        state.push(Out::Release(7, 1));
+        assert!(state.sleeper().is_none() && state.frame(now).is_none());
+
+        let request = Body::Open(v1::Open::default());
+        state.submit(request, None, Instant::now()).unwrap();
+        assert!(state.sleeper().is_some());
+        let requests = state.frame(now).unwrap().requests;
+        let bodies: Vec<_> = requests.into_iter().filter_map(|it| it.body).collect();
+        assert!(matches!(bodies[..], [Body::Release(_), Body::Open(_)]));
+
+        state.push(Out::Release(8, 1));
+        state.is_lingering = false;
+        assert_eq!(state.frame(now).unwrap().requests.len(), 1);
     }
 }
