@@ -8,6 +8,7 @@ mod directory_leases;
 mod directory_soak;
 mod evict;
 mod fencing;
+mod few_commits;
 mod fsync;
 mod full;
 mod growing;

@@ -78,6 +78,10 @@ pub const CORE_LEVEL_SMALL_DATA: u32 = 15;
 /// a fence store that compares ETags without their quotes.
 pub const CORE_LEVEL_REGIONS: u32 = 16;
 
+/// From this feature version on, a commit can set the mode, owner and times of its files.
+#[doc(hidden)]
+pub const CORE_LEVEL_FAST_COMMITS: u32 = 16;
+
 /// The most backup marks, and the most held dumps, that a volume can have. They share one record.
 pub const MOMENTS_MAX: usize = 1000;
 

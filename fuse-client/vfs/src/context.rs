@@ -101,6 +101,14 @@ impl Context {
         self.session.load().holds_write_lease(Ino(ino))
     }
 
+    /// Whether the attributes of a new file commit with its data. A mount that defers operations
+    /// has its own way to save those commits, and staged records have no room for attributes.
+    pub(crate) fn buffers_attributes(&self) -> bool {
+        let options = &self.options;
+        let stages = options.staging.as_ref().is_some_and(|it| it.active);
+        !options.defer_close && !options.defer_names && !stages && self.coherence.is_mounted()
+    }
+
     /// The cache's; to be taken before a question is sent.
     pub(crate) fn generation(&self) -> Generation {
         self.coherence.cache.generation()
@@ -162,8 +170,12 @@ impl Context {
         let attr = loop {
             // In this order: a commit fills the cache before it empties the buffer.
             let shown = self.show(attr);
+            let has_left_buffer = |newer: &v1::Attr| {
+                newer.data_seq > attr.data_seq
+                    || newer.ctime > attr.ctime && self.buffers_attributes()
+            };
             match self.coherence.cache.newer_attr(attr.ino, at) {
-                Ok(Some(newer)) if newer.data_seq > attr.data_seq => attr = newer,
+                Ok(Some(newer)) if has_left_buffer(&newer) => attr = newer,
                 _ => break shown,
             }
         };

@@ -14,11 +14,13 @@
 //! and the inode's guard copies the result of each one to the log.
 //!
 //! - `commit`: seals and commits; `appends`: keeps appends at the end; `health`: failures and retries
+//! - `attributes`: the mode, owner and times of a new file, which commit with its data
 //! - `recovery`: what the next worker learns, and how it continues
 //! - `staged` is for `--writeback`, and `deferred` for `--deferred`. The default needs neither.
 //! - `released`: lends the state to the deprecated public view
 
 mod appends;
+pub(crate) mod attributes;
 mod commit;
 mod deferred;
 mod health;
@@ -27,6 +29,8 @@ mod released;
 mod staged;
 
 use std::time::Instant;
+
+use heliofs_proto::v1;
 
 pub(crate) use self::commit::Sealed;
 use self::deferred::Deferral;
@@ -64,6 +68,9 @@ pub(crate) struct Unflushed {
     truncating_to: Option<u64>,
     /// The last commit, if it had only appends.
     sent: Option<SentAppends>,
+    attributes: Option<v1::BufferedAttributes>,
+    /// This mount has created the file, and neither a `close` nor a commit of it has begun.
+    is_new: bool,
     pub(crate) health: Health,
     pub(crate) staged: Staged,
     pub(crate) deferral: Deferral,
@@ -105,8 +112,9 @@ pub(crate) struct Append {
 }
 
 impl Unflushed {
+    /// Whether neither data nor attributes wait for a commit.
     pub(crate) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.pieces.is_empty() && self.attributes.is_none()
     }
 
     pub(crate) fn pieces(&self) -> &Pieces {
@@ -164,7 +172,10 @@ impl Unflushed {
 
     /// Buffers a write. Returns the length of the longest open piece that it went into.
     pub(crate) fn write(&mut self, write: Write<'_>, piece_bytes_max: usize) -> usize {
-        let (is_first, updater) = (self.is_empty(), write.uid.filter(|_| write.is_update));
+        let (is_first, updater) = (
+            self.pieces.is_empty(),
+            write.uid.filter(|_| write.is_update),
+        );
         let filled = match write.append {
             None => self
                 .pieces
@@ -179,6 +190,9 @@ impl Unflushed {
             }
         };
         self.mtime = Some(write.mtime);
+        if let Some(attributes) = &mut self.attributes {
+            attributes.mtime = None;
+        }
         self.writer = write.uid.or(self.writer.filter(|_| !is_first));
         self.updater = updater.filter(|_| is_first || self.updater == updater);
         self.last_write = LastWrite {
@@ -197,7 +211,7 @@ impl Unflushed {
 
     /// The file's modification time was set, which a later commit must keep.
     pub(crate) fn set_mtime(&mut self, mtime: i64) {
-        self.mtime = (!self.is_empty()).then_some(mtime);
+        self.mtime = (!self.pieces.is_empty()).then_some(mtime);
     }
 
     /// This mount has changed the content, so the data builds at least on `base`.
@@ -243,7 +257,7 @@ impl Unflushed {
     pub(crate) fn discard(&mut self) {
         self.pieces.clear();
         self.forget_batches();
-        self.mtime = None;
+        (self.mtime, self.attributes) = (None, None);
         self.health.stop_waiting();
     }
 

@@ -11,16 +11,20 @@
 //! - `inherited`: takes over the write buffer of a crashed worker
 //! - [`stored`]: segments that no commit has named yet
 //! - [`inline`]: which data is committed in the metadata; `mover`: moves it to the bucket later
+//! - `crowd`: when many closes upload instead
 //! - `promise`: acknowledges dirty data before its commit; `queued`: commits it in a batch
 //! - `loss`: counts, logs and saves data that cannot be committed
+//! - `attributes`: buffers the mode, owner and times of a new file
 //! - `at_end`: keeps appends at the end of a file that other clients change
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order
 //! - [`flusher`]: what flushes by age and under pressure; `dirty`: the files that it looks at
 
 pub(crate) mod at_end;
+mod attributes;
 pub(crate) mod backlog;
 pub mod conflict;
+mod crowd;
 pub(crate) mod dirty;
 pub mod flush;
 pub mod flusher;

@@ -89,10 +89,12 @@ impl FileState {
     pub(crate) fn known_end(&self) -> End {
         let last = self.data.pieces().tail.end;
         match &self.content {
-            Some(content) if self.data.is_empty() || content.data_seq >= last.data_seq => End {
-                size: content.size,
-                data_seq: content.data_seq,
-            },
+            Some(content) if self.data.pieces().is_empty() || content.data_seq >= last.data_seq => {
+                End {
+                    size: content.size,
+                    data_seq: content.data_seq,
+                }
+            }
             _ => last,
         }
     }
@@ -114,6 +116,7 @@ impl FileState {
             attr.allocated = 0;
         }
         overlay(self.data.pieces(), self.data.mtime(), attr);
+        self.data.overlay_attributes(attr);
     }
 
     /// The server told `attr` as of `at`. `own_content`: in the reply to a change of the content by this mount, whose extents

@@ -19,6 +19,8 @@ impl Kernel {
         let flushes = self.close_flushes(file);
         let is_stored = {
             let mut state = file.inode.state();
+            // The release comes later than the call's return, and so may the next `chmod`.
+            state.data.stop_buffering_attributes();
             if file.is_writable && self.cx.session.load().lease_valid() {
                 state.data.closing();
             }

@@ -340,7 +340,9 @@ impl Kernel {
             self.cx.coherence.ledger.created((parent, name), expected);
             if created && let Some(opened) = self.open_made(&entry, quota_room) {
                 let name = bytes::Bytes::copy_from_slice(name);
-                *self.files.get(opened.handle)?.inode.created_as.lock() = Some((parent, name));
+                let inode = &self.files.get(opened.handle)?.inode;
+                *inode.created_as.lock() = Some((parent, name));
+                self.data.created(inode);
                 return Ok((entry, opened));
             }
             drop(adoption);
@@ -425,6 +427,7 @@ impl Kernel {
         // A close has just reported rejected data, and the flusher tries again.
         let unsafe_data = {
             let mut state = inode.state();
+            state.data.stop_buffering_attributes();
             if file.is_writable && state.data.health.failure().is_some() {
                 state.data.writer_gave_up();
             }

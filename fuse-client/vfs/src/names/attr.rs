@@ -103,6 +103,10 @@ impl Names {
     ) -> BoxFuture<'_, FsResult<Entry>> {
         Box::pin(async move {
             self.cx.writable()?;
+            if let Some(entry) = self.set_attr_buffered(ino, |_| change, caller).await? {
+                return Ok(entry);
+            }
+            self.data.settle_attributes(ino).await?;
             if change.kill_suidgid && change.size.is_some() {
                 self.drop_foreign_setgid(ino, caller).await?;
             }
@@ -198,6 +202,27 @@ impl Names {
             self.data.storage.sync_removed(ino).await?;
             changed.entry(&self.cx)
         })
+    }
+
+    /// Lets a change of a new file commit with its data. `None`: it needs a commit of its own.
+    pub(super) async fn set_attr_buffered(
+        &self,
+        ino: u64,
+        change_of: impl FnOnce(&v1::Attr) -> AttrChange,
+        caller: Caller,
+    ) -> FsResult<Option<Entry>> {
+        let inode = self.cx.coherence.inodes.get(ino);
+        let Some(inode) = inode.filter(|it| it.state().data.is_new()) else {
+            return Ok(None);
+        };
+        let attr = self.get_attr(ino).await?.attr;
+        if !self
+            .data
+            .buffer_attributes(&inode, &change_of(&attr), &attr, caller)
+        {
+            return Ok(None);
+        }
+        self.get_attr(ino).await.map(Some)
     }
 
     /// Changes what is known ahead; `None`: it goes the usual way.

@@ -126,6 +126,26 @@ impl Names {
         known.filter(|attr| !may_have(attr.flags, name))
     }
 
+    /// `cp -a` and `sed -i` set the permissions of every file with an ACL. Returns whether a change
+    /// of the mode that needs no commit of its own has done the same.
+    async fn set_acl_as_mode(
+        self: &Arc<Self>,
+        ino: u64,
+        permissions: u32,
+        how: SetXattrHow,
+        caller: Caller,
+    ) -> FsResult<bool> {
+        let mask = if how.kill_setgid { 0o5000 } else { 0o7000 };
+        let chmod = |attr: &v1::Attr| AttrChange {
+            mode: Some(attr.mode & mask | permissions),
+            ..AttrChange::default()
+        };
+        if let Some(attr) = self.known_without(ino, ACL_ACCESS) {
+            return self.set_attr(ino, chmod(&attr), caller).await.map(|_| true);
+        }
+        Ok(self.set_attr_buffered(ino, chmod, caller).await?.is_some())
+    }
+
     pub(crate) async fn set_xattr(
         self: &Arc<Self>,
         ino: u64,
@@ -140,17 +160,13 @@ impl Names {
         if value.len() > XATTR_VALUE_BYTES_MAX {
             return Err(FsError::TooBig.into());
         }
-        if name == ACL_ACCESS
-            && let Some(permissions) = only_permissions(&value)
-            && let Some(attr) = self.known_without(ino, name)
-        {
-            // `cp -a` says the permissions of every file like this.
-            let mask = if how.kill_setgid { 0o5000 } else { 0o7000 };
-            let change = AttrChange {
-                mode: Some(attr.mode & mask | permissions),
-                ..AttrChange::default()
-            };
-            return self.set_attr(ino, change, caller).await.map(drop);
+        if name == ACL_ACCESS {
+            if let Some(permissions) = only_permissions(&value)
+                && self.set_acl_as_mode(ino, permissions, how, caller).await?
+            {
+                return Ok(());
+            }
+            self.data.settle_attributes(ino).await?;
         }
         if name == CAPABILITY
             && let Some(inode) = self.cx.coherence.inodes.get(ino)

@@ -94,6 +94,7 @@ impl Unflushed {
 
     /// The batches that bring something to a commit of `sealed`, in order.
     pub(crate) fn begin_commit(&mut self, sealed: Sealed) -> Vec<(u64, Upload)> {
+        self.stop_buffering_attributes();
         self.pieces.begin_commit(sealed.last);
         self.batches.begin_commit(sealed.last)
     }
@@ -147,6 +148,7 @@ impl Unflushed {
         }
         self.pieces.tail.answered();
         (self.pieces.tail.end, self.stamp) = (end, stamp);
+        self.attributes_committed();
         if self.is_empty() {
             (self.mtime, self.since) = (None, None);
             self.health.stop_waiting();

@@ -40,6 +40,7 @@ impl Unflushed {
             data_seq: self.base.data_seq,
             stamp: self.stamp,
             mtime: self.mtime,
+            attributes: self.attributes,
             writer: self.writer,
             updater: self.updater,
             is_late: self.is_late,
@@ -69,7 +70,8 @@ impl Unflushed {
         }
         self.pieces.tail.end = found.end.unwrap_or_default();
         (self.base, self.stamp, self.since) = (found.base, facts.stamp, Some(now));
-        self.mtime = facts.mtime.filter(|_| !self.is_empty());
+        self.mtime = facts.mtime.filter(|_| !self.pieces.is_empty());
+        self.attributes = facts.attributes;
         (self.writer, self.updater, self.is_late) = (facts.writer, facts.updater, facts.is_late);
         self.last_write = LastWrite {
             is_tentative: false,

@@ -50,7 +50,9 @@ impl Staged {
 impl Unflushed {
     /// Whether the next mount would miss something that was written, or commit an older record over it.
     pub(crate) fn is_unsafe(&self) -> bool {
-        self.pieces.has_unsafe() || self.staged.committed_beside && self.staged.has_records()
+        self.pieces.has_unsafe()
+            || self.attributes.is_some()
+            || self.staged.committed_beside && self.staged.has_records()
     }
 
     /// Whether further records would make the data safe. No record may be being written.

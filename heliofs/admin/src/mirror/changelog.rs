@@ -158,13 +158,23 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
                 .files
                 .iter()
                 .map(|file| {
-                    json!({
+                    let mut fields = json!({
                         "inode": file.ino,
                         "extents": file.extents.len(),
                         "bytes": file.extents.iter().map(|extent| extent.length).sum::<u64>(),
                         "size_min": file.size_min,
                         "user": file.uid,
-                    })
+                    });
+                    if let Some(set) = file.attributes {
+                        fields["attributes"] = json!({
+                            "mode": set.mode.map(|mode| format!("{mode:04o}")),
+                            "uid": set.uid,
+                            "gid": set.gid,
+                            "atime": set.atime.is_some(),
+                            "mtime": set.mtime.is_some(),
+                        });
+                    }
+                    fields
                 })
                 .collect();
             let segments: Vec<_> = op

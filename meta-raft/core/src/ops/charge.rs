@@ -169,6 +169,19 @@ impl Charges {
         }
     }
 
+    /// No limit of its user or its group applies to an inode that has come to them.
+    pub(crate) fn exempt_owner(&mut self, ino: Ino, inode: &InodeRecord) {
+        self.push(Charge {
+            tree: Ino(0),
+            owner: Some((ino, inode.uid, inode.gid)),
+            delta: Delta {
+                reserved_bytes: inode.charged_bytes() as i64,
+                reserved_inodes: 1,
+                ..Delta::default()
+            },
+        });
+    }
+
     /// This much comes to (1) or leaves (-1) the quota of a directory and those that enclose it.
     pub(crate) fn tree(&mut self, quota: Ino, bytes: u64, inodes: u64, sign: i64) {
         self.push(Charge {

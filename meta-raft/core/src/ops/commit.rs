@@ -6,14 +6,14 @@ use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, SegmentId, UnixNanos};
 use heliofs_proto::limits::{
-    COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX, FILE_BYTES_MAX, FRAME_BYTES_MAX, INLINE_BYTES_MAX,
-    SEGMENTS_PER_BLOCK,
+    COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX, CORE_LEVEL_FAST_COMMITS, FILE_BYTES_MAX, FRAME_BYTES_MAX,
+    INLINE_BYTES_MAX, SEGMENTS_PER_BLOCK,
 };
 use heliofs_proto::v1;
 
 use super::reserve::{self, Resource};
 use super::segments::Balance;
-use super::{extents, privileges, upload};
+use super::{extents, privileges, set_attr, upload};
 use crate::limits::{CORE_LEVEL_CONDITIONS, CORE_LEVEL_MOUNTS, CORE_LEVEL_SMALL_DATA};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
 use crate::txn::{OpError, OpResult, Txn};
@@ -305,11 +305,19 @@ fn commit_file<V: View>(
         UnixNanos(0) => txn.time,
         written => written.min(txn.time),
     };
-    inode.mtime = mtime(inode.mtime, written, txn.time);
-    inode.ctime = match file.kill_suidgid {
-        true => txn.time,
-        false => inode.ctime.max(written),
-    };
+    let attributes = file
+        .attributes
+        .filter(|_| txn.core_level >= CORE_LEVEL_FAST_COMMITS);
+    if writes || attributes.is_none() {
+        inode.mtime = mtime(inode.mtime, written, txn.time);
+        inode.ctime = match file.kill_suidgid {
+            true => txn.time,
+            false => inode.ctime.max(written),
+        };
+    }
+    if let Some(attributes) = &attributes {
+        set_attr::apply_buffered(txn, ino, &mut inode, attributes)?;
+    }
     txn.put_inode(ino, &inode)?;
     Ok(inode.attr(ino))
 }

@@ -19,6 +19,48 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
     if !is_chmod_of_snapshots(txn, &inode, op) {
         txn.changeable(&inode)?;
     }
+    change(txn, ino, &mut inode, op)?;
+    txn.put_inode(ino, &inode)?;
+    Ok(v1::Reply {
+        attr: Some(inode.attr(ino)),
+        ..v1::Reply::default()
+    })
+}
+
+/// Applies the attributes that come with a commit. The caller stores the inode.
+pub(super) fn apply_buffered<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    inode: &mut InodeRecord,
+    buffered: &v1::BufferedAttributes,
+) -> OpResult<()> {
+    let at = |nanos| v1::SetTime {
+        to: Some(set_time::To::Nanos(nanos)),
+    };
+    let op = v1::SetAttr {
+        mode: buffered.mode,
+        uid: buffered.uid,
+        gid: buffered.gid,
+        atime: buffered.atime.map(at),
+        mtime: buffered.mtime.map(at),
+        ..v1::SetAttr::default()
+    };
+    // Programs have seen this time, so the commit must not look like another change.
+    let ctime = inode.ctime.max(UnixNanos(buffered.ctime).min(txn.time));
+    change(txn, ino, inode, &op)?;
+    inode.ctime = ctime;
+    if op.uid.or(op.gid).is_some() {
+        txn.charges.exempt_owner(ino, inode);
+    }
+    Ok(())
+}
+
+fn change<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    inode: &mut InodeRecord,
+    op: &v1::SetAttr,
+) -> OpResult<()> {
     if let Some(size) = op.size {
         match inode.kind {
             FileKind::File if size > FILE_BYTES_MAX => return Err(FsError::FileTooLarge.into()),
@@ -26,27 +68,27 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
             FileKind::Directory => return Err(FsError::IsDirectory.into()),
             _ => return Err(FsError::Invalid.into()),
         }
-        extents::truncate(txn, ino, &mut inode, size)?;
-        privileges::drop_capability(txn, ino, &mut inode)?;
+        extents::truncate(txn, ino, inode, size)?;
+        privileges::drop_capability(txn, ino, inode)?;
         inode.mtime = txn.time;
     }
     if let Some(mode) = op.mode {
-        change_mode(txn, ino, &mut inode, mode & 0o7777)?;
+        change_mode(txn, ino, inode, mode & 0o7777)?;
     }
     if op.uid.is_some() || op.gid.is_some() {
-        txn.charges.owned(ino, &inode, -1);
+        txn.charges.owned(ino, inode, -1);
         inode.uid = op.uid.unwrap_or(inode.uid);
         inode.gid = op.gid.unwrap_or(inode.gid);
-        txn.charges.owned(ino, &inode, 1);
+        txn.charges.owned(ino, inode, 1);
         // Whoever does it, root too (chown_common in fs/open.c). The kernel asks for the mode's part with `kill_suidgid` or with
         // `mode` or not at all, depending on what it negotiated; the outcome is the same in all three cases.
         if !inode.is_directory() {
-            privileges::kill_suidgid(&mut inode);
-            privileges::drop_capability(txn, ino, &mut inode)?;
+            privileges::kill_suidgid(inode);
+            privileges::drop_capability(txn, ino, inode)?;
         }
     }
     if op.kill_suidgid {
-        privileges::kill_suidgid(&mut inode);
+        privileges::kill_suidgid(inode);
     }
     if let Some(to) = time(txn, op.atime) {
         inode.atime = to;
@@ -58,16 +100,12 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
         inode.ctime = txn.time;
     }
     if sets_content(op) {
-        txn.advance_content(&mut inode);
+        txn.advance_content(inode);
     }
     if sets_attributes(op) {
         txn.advance(&mut inode.attr_version);
     }
-    txn.put_inode(ino, &inode)?;
-    Ok(v1::Reply {
-        attr: Some(inode.attr(ino)),
-        ..v1::Reply::default()
-    })
+    Ok(())
 }
 
 /// Root may change the mode of `/.snapshots` itself, to decide who can reach the snapshots.

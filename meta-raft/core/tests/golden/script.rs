@@ -399,6 +399,7 @@ impl Volume {
                     base_seq: words.number("base")?,
                     known_seq: None,
                     reservation: None,
+                    attributes: None,
                     uid: None,
                 };
                 Op::Commit(v1::Commit {

@@ -180,15 +180,27 @@ impl Reference {
         }
         let written = if file.mtime == 0 { now } else { file.mtime };
         let written = written.min(now);
-        node.mtime = if node.mtime > now {
-            written
-        } else {
-            written.max(node.mtime)
-        };
-        node.ctime = match file.kill_suidgid {
-            true => now,
-            false => node.ctime.max(written),
-        };
+        if file.attributes.is_none() || !file.extents.is_empty() {
+            node.mtime = if node.mtime > now {
+                written
+            } else {
+                written.max(node.mtime)
+            };
+            node.ctime = match file.kill_suidgid {
+                true => now,
+                false => node.ctime.max(written),
+            };
+        }
+        if let Some(set) = file.attributes {
+            node.mode = set.mode.unwrap_or(node.mode);
+            if let Some(uid) = set.uid {
+                node.uid = uid;
+                node.kill_suidgid();
+                node.drop_capability();
+            }
+            node.mtime = set.mtime.unwrap_or(node.mtime);
+            node.ctime = node.ctime.max(set.ctime.min(now));
+        }
     }
 
     pub(crate) fn fallocate(&mut self, op: &v1::Fallocate) -> Result<(), FsError> {

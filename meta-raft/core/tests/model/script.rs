@@ -770,6 +770,13 @@ impl Writer {
                 base_seq: (size_min % 17 == 5).then_some(u64::MAX),
                 known_seq: None,
                 reservation: None,
+                attributes: (size_min % 7 < 2).then(|| v1::BufferedAttributes {
+                    mode: (flags & 2 != 0).then_some(u32::from(*size_min) & 0o777),
+                    uid: (flags & 4 != 0).then_some(u32::from(*size_min) % 3),
+                    mtime: (size_min % 7 == 0).then_some(i64::from(*size_min)),
+                    ctime: reference.time + 700 * (i64::from(size_min % 4) - 2),
+                    ..v1::BufferedAttributes::default()
+                }),
                 // Nothing depends on it.
                 uid: flags.is_multiple_of(2).then_some(u32::from(*size_min)),
             });

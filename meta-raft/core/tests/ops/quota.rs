@@ -456,3 +456,31 @@ fn a_depth_that_depends_on_what_is_being_counted_is_told_later() {
     count(&mut volume);
     assert_eq!(try_set(&mut volume, dirs[1]), Err(FsError::TooBig));
 }
+
+#[test]
+fn a_commit_gives_its_data_to_an_acknowledged_owner_whatever_the_quota() {
+    for (level, owner) in [(15, 0), (16, 7)] {
+        let mut client = Client::new(level, 0);
+        limit(&mut client, QuotaKind::User, 7, 1);
+        count(&mut client.volume);
+        let file = v1::FileCommit {
+            ino: ino(&client.run(create(ROOT, "f".to_owned())).unwrap()),
+            extents: vec![v1::Extent {
+                length: 4,
+                inline_bytes: b"data"[..].into(),
+                ..v1::Extent::default()
+            }],
+            attributes: Some(v1::BufferedAttributes {
+                uid: Some(7),
+                ..v1::BufferedAttributes::default()
+            }),
+            ..v1::FileCommit::default()
+        };
+        let (segments, files) = (Vec::new(), vec![file]);
+        let reply = client.run(Op::Commit(v1::Commit { segments, files }));
+        assert_eq!(reply.unwrap().attr.unwrap().uid, owner);
+        let used = quota(&client.volume, QuotaKind::User, 7).used_bytes;
+        assert_eq!(used, if owner == 7 { 4 } else { 0 });
+        client.volume.check();
+    }
+}

@@ -40,8 +40,21 @@ impl Outdates {
             ) if name.starts_with(b"system.posix_acl_") => {
                 Self::Known(vec![Cached::Permissions(*ino)])
             }
+            Some(Op::Commit(commit)) => Self::of_commit(commit),
             Some(Op::Batch(batch)) => Self::of_batch(batch),
             _ => Self::Nothing,
+        }
+    }
+
+    fn of_commit(commit: &v1::Commit) -> Self {
+        let sets_permissions = |it: v1::BufferedAttributes| it.mode.or(it.uid).or(it.gid).is_some();
+        let files = commit.files.iter();
+        let changed = files.filter(|file| file.attributes.is_some_and(sets_permissions));
+        let outdated: Vec<Cached> = changed.map(|file| Cached::Permissions(file.ino)).collect();
+        if outdated.is_empty() {
+            Self::Nothing
+        } else {
+            Self::Known(outdated)
         }
     }
 

@@ -24,10 +24,10 @@ impl Pieces {
         self.index.as_ref()?.facts()
     }
 
-    /// Tells the next worker `facts`, completed by what the buffer knows itself. A file without any
-    /// content leaves the log instead.
+    /// Tells the next worker `facts`, completed by what the buffer knows itself. A file with nothing
+    /// to commit leaves the log instead.
     pub(crate) fn publish(&mut self, facts: Facts) {
-        if self.is_empty() {
+        if self.is_empty() && facts.attributes.is_none() {
             self.index.take_if(|index| index.committed.is_empty());
         }
         let end = self.end();

@@ -2,6 +2,7 @@
 //!
 //! Later releases read these messages, so fields are only ever added.
 
+use heliofs_proto::v1;
 use prost::Message;
 
 use crate::base::Base;
@@ -87,6 +88,8 @@ pub(crate) struct Facts {
     /// That commit has taken effect after the crash of the worker that queued it.
     #[prost(bool, tag = "22")]
     pub(crate) is_committed: bool,
+    #[prost(message, optional, tag = "23")]
+    pub(crate) attributes: Option<v1::BufferedAttributes>,
 }
 
 impl Facts {

@@ -238,7 +238,7 @@ impl Data {
     ) -> Vec<FsResult<()>> {
         let mut outcomes: Vec<Option<FsResult<()>>> = vec![None; inodes.len()];
         for attempt in 0..FENCED_MAX {
-            let (mut under_way, mut flushes) = (Vec::new(), Vec::new());
+            let (mut under_way, mut flushes, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
             for (place, inode) in inodes.iter().enumerate() {
                 if outcomes[place].is_some() {
                     continue;
@@ -250,7 +250,7 @@ impl Data {
                 }
                 // The cluster may have rejected the first attempt for its limits on inline data.
                 if may_inline && attempt == 0 {
-                    self.seal_awaited(inode.ino, &mut state);
+                    waiting.extend(self.seal_awaited(inode.ino, &mut state));
                 }
                 self.seal(inode, &mut state, false);
                 let flush = state.data.begin_flush();
@@ -424,6 +424,10 @@ impl Data {
             }
         }
         self.publish(&mut group, &mut files[first..]).await;
+        for file in files.iter_mut().filter(|file| file.outcome.is_ok()) {
+            let committed = self.commit_attributes(file.inode).await;
+            file.outcome = committed.map_err(|error| self.refused(file.inode, None, &error));
+        }
     }
 
     /// Commits a group and takes what it published out of the buffers. Files that were refused say so in `files`.
@@ -553,6 +557,7 @@ impl Data {
             known_seq: base.map(|base| base.known_seq),
             uid: state.data.writer(),
             reservation: self.reservations.reservation_of(&state),
+            attributes: state.data.attributes(),
         }
     }
 

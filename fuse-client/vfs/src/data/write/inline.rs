@@ -2,10 +2,12 @@
 //!
 //! A plaintext file of at most 4 KiB always is, and stays there. Any other small flush that somebody
 //! waits for is too, because one round of the cluster is faster than an upload and that round. Such
-//! data moves to the bucket later. Background flushes upload, which spares the Raft log.
+//! data moves to the bucket later. Background flushes upload, which spares the Raft log. So do new
+//! files that are closed in a [crowd](super::crowd).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Instant;
 
 use heliofs_proto::ids::Ino;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
@@ -13,10 +15,25 @@ use heliofs_proto::limits::{
     CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SMALL_DATA, INLINE_BYTES_MAX,
 };
 
+use parking_lot::Mutex;
+
+use super::crowd::{Crowd, LIGHT_BYTES_MAX};
 use crate::context::Context;
 use crate::data::Data;
 use crate::errno::FsResult;
 use crate::inode::{FileState, Inode};
+
+/// A flush in the crowd, which leaves it when this is dropped.
+pub(super) struct Waiting<'a> {
+    crowd: &'a Mutex<Crowd>,
+    bytes: u64,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.crowd.lock().leave(self.bytes);
+    }
+}
 
 /// See the module.
 pub(crate) struct InlinePolicy {
@@ -25,6 +42,7 @@ pub(crate) struct InlinePolicy {
     is_encrypted: bool,
     /// The highest feature version that the volume is known to have.
     feature_version: AtomicU32,
+    crowd: Mutex<Crowd>,
 }
 
 impl InlinePolicy {
@@ -33,6 +51,7 @@ impl InlinePolicy {
             cx: cx.clone(),
             is_encrypted: cx.session().storage().encryption.is_some(),
             feature_version: AtomicU32::new(cx.session().settings().core_level),
+            crowd: Mutex::default(),
         })
     }
 
@@ -104,11 +123,23 @@ impl Data {
     }
 
     /// Somebody waits for this file's flush: seals its data inline if the policy admits that.
-    pub(super) fn seal_awaited(&self, ino: u64, state: &mut FileState) {
-        let needed = self.allowance_needed(ino, state);
-        if needed.is_some_and(|bytes| bytes > 0 && self.inline.admits(bytes)) {
+    pub(super) fn seal_awaited(&self, ino: u64, state: &mut FileState) -> Option<Waiting<'_>> {
+        let bytes = self.allowance_needed(ino, state).filter(|it| *it > 0)?;
+        // A database waits for one flush of its log at a time, so only latency counts for it.
+        let is_new = state.size_hint == 0;
+        let is_heavy = (LIGHT_BYTES_MAX + 1..=COMMAND_BYTES_MAX as u64).contains(&bytes);
+        let (crowd, mut waiting, mut uploads) = (&self.inline.crowd, None, false);
+        if is_new
+            && is_heavy
+            && let Some(upload) = self.uploader.packer.upload_time()
+        {
+            uploads = crowd.lock().join(bytes, upload, Instant::now());
+            waiting = Some(Waiting { crowd, bytes });
+        }
+        if !uploads && self.inline.admits(bytes) {
             state.data.seal_inline();
         }
+        waiting
     }
 
     /// Like [`Self::seal_awaited`], before [`Self::flush_many`]. The files count as one flush,

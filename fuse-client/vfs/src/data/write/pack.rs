@@ -1,12 +1,12 @@
 //! Packing: small batches of all files share segments.
 //!
 //! A batch that fills no segment waits here. The flush that brought it asks for a segment (`Uploader::pack`): it leaves at once if
-//! no packed segment is on its way, otherwise with everything that gathers meanwhile (but not for longer than [`PATIENCE`], since
-//! one slow request must not hold up everybody). Whatever fills a segment leaves without
+//! no packed segment is on its way, otherwise with everything that gathers during a part of the time
+//! that an upload takes. Whatever fills a segment leaves without
 //! waiting. Files are packed in the order in which they come, so that neighbours of a directory lie side by side.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use heliofs_proto::task::SpawnBoxed;
 use parking_lot::Mutex;
@@ -20,6 +20,13 @@ use crate::buffer::stored::Uploaded;
 
 /// Longest wait for a segment that is on its way.
 const PATIENCE: Duration = Duration::from_millis(250);
+
+/// Batches gather for this part of an upload's duration, which bounds both the time that sharing
+/// adds to a flush and the number of small uploads in flight.
+const GATHERING_DIVISOR: u32 = 8;
+
+/// What an upload is expected to take until one has been measured.
+const USUAL_UPLOAD: Duration = Duration::from_millis(50);
 
 /// Told once the segment is stored, or can't be.
 type Done = watch::Sender<Option<Arc<Uploaded>>>;
@@ -39,6 +46,10 @@ struct Waiting {
     under_way: bool,
     /// Somebody will look again when patience is over.
     timed: bool,
+    /// How long the last segment that was not full took.
+    last_upload: Option<Duration>,
+    /// When the first segment left since one was last stored.
+    unanswered_since: Option<Instant>,
 }
 
 /// Batches that wait for a segment.
@@ -79,17 +90,32 @@ impl Packer {
         Some((waiting.parts.drain(..count).collect(), full))
     }
 
-    /// Nobody needs to wait for the segment that is on its way: it arrived, or takes too long.
-    fn go_on(&self) {
-        self.waiting.lock().under_way = false;
+    /// A segment that was not full has had its outcome after `took`.
+    fn go_on(&self, took: Duration) {
+        let mut waiting = self.waiting.lock();
+        (waiting.under_way, waiting.last_upload) = (false, Some(took));
     }
 
-    /// Whether the caller is to look again when patience is over.
-    fn needs_timer(&self) -> bool {
+    /// After what time the caller is to look again, unless nobody waits or another caller does that.
+    fn needs_timer(&self) -> Option<Duration> {
         let mut waiting = self.waiting.lock();
         let needed = !waiting.parts.is_empty() && !waiting.timed;
         waiting.timed |= needed;
-        needed
+        let gathering = waiting.last_upload.map(|it| it / GATHERING_DIVISOR);
+        needed.then(|| gathering.map_or(PATIENCE, |it| it.min(PATIENCE)))
+    }
+
+    /// How long an upload takes. `None`: the bucket has been failing or ignoring them for a while.
+    pub(super) fn upload_time(&self) -> Option<Duration> {
+        let waiting = self.waiting.lock();
+        let is_stalled = waiting
+            .unanswered_since
+            .is_some_and(|it| it.elapsed() > PATIENCE);
+        (!is_stalled).then(|| {
+            waiting
+                .last_upload
+                .map_or(USUAL_UPLOAD, |it| it.min(PATIENCE))
+        })
     }
 
     fn timer_ended(&self) {
@@ -104,18 +130,19 @@ impl Uploader {
         while let Some((parts, full)) = self.packer.next(self.cx.options.segment_bytes) {
             let uploader = self.clone();
             self.cx.runtime.spawn_boxed(async move {
+                let begun = Instant::now();
                 uploader.upload_packed(parts).await;
                 if !full {
-                    uploader.packer.go_on();
+                    uploader.packer.go_on(begun.elapsed());
                     // Those that came meanwhile share the next one.
                     uploader.pack();
                 }
             });
         }
-        if self.packer.needs_timer() {
+        if let Some(patience) = self.packer.needs_timer() {
             let uploader = self.clone();
             self.cx.runtime.spawn_boxed(async move {
-                tokio::time::sleep(PATIENCE).await;
+                tokio::time::sleep(patience).await;
                 uploader.packer.timer_ended();
                 uploader.pack();
             });
@@ -144,7 +171,15 @@ impl Uploader {
         let frames = parts
             .iter_mut()
             .flat_map(|part| std::mem::take(&mut part.frames));
+        self.packer
+            .waiting
+            .lock()
+            .unanswered_since
+            .get_or_insert_with(Instant::now);
         let uploaded = self.upload(frames.collect()).await;
+        if uploaded.is_ok() {
+            self.packer.waiting.lock().unanswered_since = None;
+        }
         drop(turn);
         let mut at = 0;
         for (count, Part { done, .. }) in counts.into_iter().zip(parts) {
@@ -197,9 +232,9 @@ mod tests {
         tested.add(20);
         tested.add(30);
         assert_eq!(tested.next(), None);
-        tested.packer.go_on();
+        tested.packer.go_on(PATIENCE);
         assert_eq!(tested.next(), Some((vec![20, 30], false)));
-        tested.packer.go_on();
+        tested.packer.go_on(PATIENCE);
         assert_eq!(tested.next(), None);
     }
 
@@ -218,13 +253,24 @@ mod tests {
         let mut tested = Tested::default();
         tested.add(10);
         assert!(tested.next().is_some());
-        assert!(!tested.packer.needs_timer(), "nobody waits");
+        assert_eq!(tested.packer.needs_timer(), None, "nobody waits");
         tested.add(20);
         assert!(tested.next().is_none());
-        assert!(tested.packer.needs_timer());
-        assert!(!tested.packer.needs_timer(), "one timer is enough");
+        assert_eq!(tested.packer.needs_timer(), Some(PATIENCE));
+        assert_eq!(tested.packer.needs_timer(), None, "one timer is enough");
         tested.packer.timer_ended();
         assert_eq!(tested.next(), Some((vec![20], false)));
+    }
+
+    #[test]
+    fn batches_gather_for_a_part_of_the_time_that_an_upload_takes() {
+        for (took_ms, gathers_ms) in [(80, 10), (60_000, 250)] {
+            let mut tested = Tested::default();
+            tested.packer.go_on(Duration::from_millis(took_ms));
+            tested.add(10);
+            let gathers = Duration::from_millis(gathers_ms);
+            assert_eq!(tested.packer.needs_timer(), Some(gathers));
+        }
     }
 
     #[test]

@@ -121,6 +121,7 @@ impl Data {
             known_seq: Some(state.data.base().known_seq),
             uid: state.data.writer(),
             reservation: self.reservations.reservation_of(&state),
+            attributes: state.data.attributes(),
         }))
     }
 

@@ -81,7 +81,7 @@ impl Reservations {
         must_fit: bool,
     ) -> bool {
         let session = self.cx.session.load().id();
-        if state.data.is_empty() {
+        if state.data.pieces().is_empty() {
             let scope = self.cx.space.of(session).scope(ino);
             let scope = scope.filter(|it| must_fit && !self.misses_limit(*it, state));
             state.reservation = scope.map(|scope| (session, scope));
@@ -201,7 +201,7 @@ impl Reservations {
     /// bytes to ask for.
     fn cover(&self, session: &Session, inode: &Inode, more: u64) -> Result<Outcome, u64> {
         let (session, mut state) = (session.id(), inode.state());
-        let is_clean = state.data.is_empty();
+        let is_clean = state.data.pieces().is_empty();
         if is_clean && more == 0 {
             return Ok(Outcome::Reserved);
         }
@@ -241,7 +241,7 @@ impl Reservations {
             if let Some((of, scope)) = state.reservation
                 && of == session
                 && scope != SCOPE_UNLIMITED
-                && !state.data.is_empty()
+                && !state.data.pieces().is_empty()
             {
                 *in_use.entry(scope).or_default() += state.data.pieces().bytes();
             }
