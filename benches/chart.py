@@ -10,9 +10,11 @@ from pathlib import Path
 # The legend and the colour of each system.
 SERIES = {
     "heliofs": ("heliofs, default options", "#0969da"),
+    "juicefs": ("JuiceFS, default options", "#57606a"),
+    "deferred": ("heliofs with --deferred", "#80ccff"),
     "tuned": ("JuiceFS with --writeback and 60 s caches", "#afb8c1"),
 }
-WIDTH, LEFT, TOP, ROW, BAR, LONGEST = 800, 270, 68, 32, 12, 480
+WIDTH, LEFT, TOP, ROW, BAR, LONGEST = 800, 270, 84, 52, 11, 470
 MEAN = "Geometric mean"
 
 
@@ -52,11 +54,11 @@ def main() -> None:
     print(f'<rect width="{WIDTH}" height="{height}" fill="#fff"/>')
     text(LEFT, 26, "Elapsed time in seconds (shorter is better)", ' font-weight="bold"')
     for index, (legend, colour) in enumerate(SERIES.values()):
-        bar(LEFT + 180 * index, 38, BAR, colour, legend)
+        bar(LEFT + 180 * (index % 2), 38 + 18 * (index // 2), BAR, colour, legend)
     for row, label in enumerate(times["heliofs"]):
         y = TOP + ROW * row
         weight = ' font-weight="bold"' if label == MEAN else ""
-        text(LEFT - 10, y + BAR + 4, label, f' text-anchor="end"{weight}')
+        text(LEFT - 10, y + 2 * BAR + 4, label, f' text-anchor="end"{weight}')
         for index, (system, (_, colour)) in enumerate(SERIES.items()):
             seconds = times[system][label]
             bar(LEFT, y + BAR * index, seconds * scale, colour, f"{seconds:.2f}")

@@ -15,7 +15,7 @@ from pathlib import Path
 from . import programs, report, resident, sandbox, trial
 from .errors import Failure
 from .results import Results, Trial
-from .settings import BUILDS, JUICEFS, USAGE, Settings, parse
+from .settings import BUILDS, JUICEFS, LOAD, USAGE, Settings, parse
 
 # By default, both file systems stop caching when less than this part of the disk is free.
 FREE_SPACE_RATIO = 0.1
@@ -128,6 +128,8 @@ def run_trial(
         directory = Path(name)
         if group == "programs":
             shutil.copy(settings.wheel, directory)
+        if group == "commits" and (load := programs.provide("null", settings)):
+            (directory / LOAD).symlink_to(load)
         if sandbox.run(trial.command(group, system, program, settings.conditions), directory) == 0:
             return dict(json.loads((directory / trial.SAMPLES_FILE).read_text()))
         kept = settings.cache / "failed" / f"{directory.name}.tar.gz"

@@ -16,6 +16,10 @@ def provide(system: str, settings: Settings) -> Path | None:
         if not juicefs.exists() or not shutil.which("redis-server"):
             raise Failure("JuiceFS or Redis is missing; run `scripts/setup bench`")
         return juicefs
+    if system == "etcd":
+        if not (etcd := settings.cache / "tools/etcd/bin/etcd").exists():
+            raise Failure("etcd is missing; run `scripts/setup bench`")
+        return etcd
     if system in settings.programs:
         return settings.programs[system]
     if system in BUILDS:

@@ -8,12 +8,14 @@ from statistics import geometric_mean
 from .results import Results, machine
 from .rows import ROWS, Row
 from .settings import BUILDS, LATENCY
-from .workloads import scale
+from .workloads import commits, scale
 
 NAMES = {
     "heliofs": "heliofs",
     "other": "other",
     "encrypted": "encrypted",
+    "deferred": "deferred",
+    "etcd": "etcd",
     "juicefs": "JuiceFS",
     "tuned": "tuned JuiceFS",
     "null": "null FUSE",
@@ -42,6 +44,7 @@ def render(results: Results) -> str:
         limits(results),
         programs(results, "programs", "Program"),
         programs(results, "further", "Further program"),
+        single_commits(results),
         latency(results),
         long_flood(results),
         space(results),
@@ -133,6 +136,27 @@ def programs(results: Results, group: str, title: str) -> str:
         if system in BUILDS
     )
     return f"{times}\n\nNode peak RSS: {peaks}." if peaks else times
+
+
+def single_commits(results: Results) -> str:
+    measured = dict.fromkeys(
+        (label, trial.system)
+        for trial in results.trials
+        if trial.group == "commits"
+        for label in trial.samples
+    )
+    columns = {"median_ms": 3, "p99_ms": 3, "per_second": 0}
+    lines = [
+        [label, NAMES[system], *(value(results, system, label, *it) for it in columns.items())]
+        for label, system in measured
+    ]
+    times = table(["Commits", "System", "Median, ms", "p99, ms", "Per second"], lines)
+    commit = results.median("heliofs", commits.COMMIT, "median_ms")
+    parts = commits.LIMIT.items()
+    least = sum(count * (results.median("null", it, "median_ms") or 0) for it, count in parts)
+    if not commit or not least:
+        return times
+    return f"{times}\n\nOne commit takes {commit / least:.1f} times its limit of {least:.3f} ms."
 
 
 def latency(results: Results) -> str:

@@ -15,7 +15,8 @@ Usage: [SETTING=VALUE]... benches/compare [GROUP]...
        make bench [SETTING=VALUE]... [ONLY="GROUP..."]
 
 Groups: large, dataset, tree, names, far and programs run by default.
-Other groups: further, memory, scale and waiting, and for heliofs only, flood, sizes and space.
+Other groups: further, commits, memory, scale and waiting,
+              and for heliofs only, flood, sizes and space.
 
 ROUNDS=1              Trials of each group on each system. The tables show medians.
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
@@ -26,9 +27,9 @@ MOUNT_FLAGS="FLAG..." More flags for `heliofs mount`, such as "--inline-max 64K"
 NODE_FLAGS="FLAG..."  More flags for `heliofs meta`, such as "--inline-rate 8M".
 SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
 RESIDENT=0            1 keeps a virtual machine from returning its free memory to the host.
-SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, juicefs, tuned, null, verifying,
-                      streaming, local. Only programs and further have encrypted and tuned,
-                      and space has encrypted.
+SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, deferred, juicefs, tuned, etcd,
+                      null, verifying, streaming, local. Only programs and further have encrypted,
+                      deferred and tuned. The group space has encrypted, and commits has etcd.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
 JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
@@ -47,7 +48,7 @@ COMPARED = (*SYNTHETIC, "programs")
 PROGRAMS = ("programs", "further")
 PORTABLE = (*SYNTHETIC, *PROGRAMS, "memory", "scale", "waiting")
 LATENCY = ("flood", "sizes")
-GROUPS = (*PORTABLE, *LATENCY, "space")
+GROUPS = (*PORTABLE, *LATENCY, "commits", "space")
 
 # The groups that each system can run, in the order in which the systems take turns.
 SYSTEMS = {
@@ -55,13 +56,15 @@ SYSTEMS = {
     "heliofs": GROUPS,
     "other": GROUPS,
     "encrypted": (*PROGRAMS, "space"),
+    "deferred": PROGRAMS,
     "tuned": PROGRAMS,
-    "null": SYNTHETIC,
+    "etcd": ("commits",),
+    "null": (*SYNTHETIC, "commits"),
     "verifying": ("large",),
     "streaming": ("large", "dataset"),
     "local": ("names", *PROGRAMS),
 }
-BUILDS = ("heliofs", "other", "encrypted")
+BUILDS = ("heliofs", "other", "encrypted", "deferred")
 JUICEFS = ("juicefs", "tuned")
 NODES_MAX = 5
 
@@ -69,6 +72,7 @@ PROGRAM_VARIABLES = {
     "heliofs": "HELIOFS",
     "other": "OTHER",
     "encrypted": "HELIOFS",
+    "deferred": "HELIOFS",
     "juicefs": "JUICEFS",
     "tuned": "JUICEFS",
     "null": "HELIOFS_LOAD",
@@ -80,6 +84,8 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 
 # What pip installs in the group programs. `scripts/setup bench` downloads it.
 WHEEL = "setuptools-66.1.1-py3-none-any.whl"
+# The name under which a trial of the group commits finds its load generator.
+LOAD = "heliofs-load"
 
 
 @dataclass(frozen=True)
@@ -122,7 +128,7 @@ class Settings:
         return self.cache / "tools/setuptools-wheel" / WHEEL
 
     def systems_for(self, group: str) -> list[str]:
-        default = SYSTEMS if group in (*SYNTHETIC, *PROGRAMS) else BUILDS
+        default = SYSTEMS if group in (*SYNTHETIC, *PROGRAMS, "commits") else BUILDS
         chosen = self.systems or [it for it in default if it != "other" or it in self.programs]
         return [name for name, groups in SYSTEMS.items() if name in chosen and group in groups]
 

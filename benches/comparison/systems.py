@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from .content import MIB, expect, verify, verify_piece, write
+from .errors import Failure
 from .processes import Servers, cpu_seconds, memory_mib, run
 from .resident import wait_for_compaction
 from .rows import ROWS
@@ -236,6 +237,35 @@ class Encrypted(Heliofs):
     always_encrypts = True
 
 
+class Deferred(Heliofs):
+    def mount_arguments(self) -> list[str]:
+        return ["--deferred", *super().mount_arguments()]
+
+
+class Etcd(System):
+    """A cluster of etcd with its default options, which is the peer for the rate of commits."""
+
+    def start(self) -> None:
+        self.nodes = range(1, self.conditions.nodes + 1)
+        peers = {node: f"http://127.0.0.1:{CONTROL_PORTS[node]}" for node in self.nodes}
+        cluster = ",".join(f"node-{node}={url}" for node, url in peers.items())
+        for node, peer in peers.items():
+            name, url = f"node-{node}", f"http://127.0.0.1:{NODE_PORTS[node]}"
+            flags = ["--listen-client-urls", url, "--advertise-client-urls", url]
+            flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+            flags += ["--name", name, "--initial-cluster", cluster]
+            self.servers.start(name, self.program, *flags)
+        self.servers.retry(self.leader)
+
+    def leader(self) -> str:
+        for port in (NODE_PORTS[node] for node in self.nodes):
+            with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+                connection.request("GET", "/metrics")
+                if b"\netcd_server_is_leader 1\n" in connection.getresponse().read():
+                    return f"http://127.0.0.1:{port}"
+        raise Failure("etcd has no leader")
+
+
 class JuiceFS(Distributed):
     def set_distance(self, round_trip_ms: int) -> None:
         self.url = f"redis://127.0.0.1:{FAR_PORTS[round_trip_ms]}/1"
@@ -371,6 +401,8 @@ BY_NAME: dict[str, type[System]] = {
     "heliofs": Heliofs,
     "other": Heliofs,
     "encrypted": Encrypted,
+    "deferred": Deferred,
+    "etcd": Etcd,
     "juicefs": JuiceFS,
     "tuned": Tuned,
     "null": Null,

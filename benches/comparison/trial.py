@@ -10,6 +10,7 @@ from . import systems
 from .errors import Failure
 from .settings import Conditions
 from .workloads import (
+    commits,
     dataset,
     far,
     flood,
@@ -38,6 +39,7 @@ WORKLOADS: dict[str, Callable[[systems.System], None]] = {
     "memory": memory.run,
     "scale": scale.run,
     "waiting": waiting.run,
+    "commits": commits.run,
     "flood": flood.run,
     "sizes": sizes.run,
     "space": space.run,

@@ -3,6 +3,7 @@
 //!
 //! - [`load`]: the phases and how they are timed
 //! - [`clients`], [`leader`]: many library clients, and the memory that they cost a leader, for `make bench-fleet`
+//! - [`commits`]: single commits beside etcd and a loopback round trip
 //! - [`filer`]: how far SeaweedFS's filer.sync is behind
 //! - [`fsync`]: what one synced append costs on a device, the floor under every durable operation
 //! - [`gap`]: the longest time between two creates that succeeded
@@ -13,6 +14,7 @@
 //! - [`table`]: medians of repeated runs and their ratios
 
 mod clients;
+mod commits;
 mod filer;
 mod fsync;
 mod gap;
@@ -48,6 +50,12 @@ enum Command {
         /// The directory to measure.
         directory: PathBuf,
     },
+    /// Create files through metadata sessions, and print the latency of each commit.
+    Commits(commits::Heliofs),
+    /// Put keys into etcd, and print the latency of each commit.
+    EtcdCommits(commits::Etcd),
+    /// Print the latency of round trips over a loopback connection.
+    Loopback,
     /// Fill a volume with empty files through metadata sessions.
     Inodes(scale::Inodes),
     /// Create one file with very many extents through a metadata session.
@@ -80,6 +88,9 @@ fn main() -> anyhow::Result<()> {
     match Cli::parse().command {
         Command::Run(options) => load::run(&options),
         Command::Fsync { directory } => fsync::print(&directory),
+        Command::Commits(options) => commits::heliofs(&options),
+        Command::EtcdCommits(options) => commits::etcd(&options),
+        Command::Loopback => commits::loopback(),
         Command::Inodes(options) => scale::inodes(&options),
         Command::Extents(options) => scale::extents(&options),
         Command::Others(options) => scale::others(&options),
