@@ -10,6 +10,7 @@
 //! - [`v1`]: messages and services, generated from `proto/heliofs/v1/*.proto`
 
 mod access;
+mod attributes;
 pub mod clock;
 pub mod error;
 pub mod ids;

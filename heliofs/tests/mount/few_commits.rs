@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Barrier;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
@@ -14,7 +15,7 @@ use super::vanishing::{PATIENCE, without_expiry};
 use crate::support::edge::ask;
 use crate::support::health::Monitor;
 use crate::support::mirror::token;
-use crate::support::{Cluster, Mount, noise, wait_for};
+use crate::support::{Cluster, Mount, Outage, noise, wait_for};
 
 const ARCHIVED: i64 = 1_000_000_000;
 
@@ -164,6 +165,23 @@ fn buffered_attributes_undo_no_later_change() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn buffered_attributes_undo_no_change_by_another_host() {
+    let cluster = without_expiry(1);
+    let (writer, other) = (mount(&cluster), cluster.mount("vol"));
+    for content in ["", "data"] {
+        let name = format!("file-{content}");
+        let mut file = create_private(&writer.join(&name));
+        file.write_all(content.as_bytes()).unwrap();
+        restore_attributes(&file);
+        shell(&other.path, &format!("echo > {name}; chmod 400 {name}"));
+        let written = attributes(&other.join(&name)).3;
+        drop(file);
+        assert_eq!(attributes(&other.join(&name)), (0o400, 1234, 567, written));
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn killing_the_mount_undoes_no_chmod_that_takes_access_away_or_follows_a_close() {
     let cluster = without_expiry(1);
     let mut writer = mount(&cluster);
@@ -227,6 +245,24 @@ fn a_quota_rejects_the_chown_of_a_new_file_rather_than_its_close() {
     }
 }
 
+const CROWD: u64 = 8;
+const BYTES: usize = 100_000;
+
+fn write_unclosed(mount: &Mount) -> Vec<File> {
+    let write = |number: u64| {
+        let mut file = File::create(mount.join(number.to_string())).unwrap();
+        file.write_all(&noise(BYTES, number)).unwrap();
+        file
+    };
+    (0..CROWD).map(write).collect()
+}
+
+fn assert_crowd_is_stored(mount: &Mount) {
+    for number in 0..CROWD {
+        assert!(fs::read(mount.join(number.to_string())).unwrap() == noise(BYTES, number));
+    }
+}
+
 fn bytes_below(directory: &Path) -> u64 {
     // Temporary files come and go meanwhile.
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
@@ -240,20 +276,13 @@ fn bytes_below(directory: &Path) -> u64 {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn closes_that_would_queue_in_the_log_upload_their_data() {
-    const BYTES: usize = 100_000;
     let cluster = without_expiry(1);
     let (writer, reader) = (mount(&cluster), cluster.mount("vol"));
     // This also gets the mount its segment IDs.
     fs::write(writer.join("large"), noise(200_000, 0)).unwrap();
     let bucket = cluster.directory.join("bucket");
     let before = bytes_below(&bucket);
-    let files: Vec<File> = (0..8)
-        .map(|number| {
-            let mut file = File::create(writer.join(number.to_string())).unwrap();
-            file.write_all(&noise(BYTES, number)).unwrap();
-            file
-        })
-        .collect();
+    let files = write_unclosed(&writer);
     let node = cluster.nodes[0].process.as_ref().unwrap();
     node.freeze();
     std::thread::scope(|scope| {
@@ -265,9 +294,26 @@ fn closes_that_would_queue_in_the_log_upload_their_data() {
             (bytes_below(&bucket) >= before + BYTES as u64).then_some(())
         });
     });
-    for number in 0..8 {
-        assert!(fs::read(reader.join(number.to_string())).unwrap() == noise(BYTES, number));
-    }
+    assert_crowd_is_stored(&reader);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn concurrent_closes_fall_back_to_the_log_while_the_bucket_is_down() {
+    let cluster = without_expiry(1);
+    let writer = mount(&cluster);
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let (files, barrier) = (write_unclosed(&writer), Barrier::new(CROWD as usize));
+    std::thread::scope(|scope| {
+        for file in files {
+            scope.spawn(|| {
+                barrier.wait();
+                nix::unistd::close(file).unwrap();
+            });
+        }
+    });
+    outage.end();
+    assert_crowd_is_stored(&cluster.mount("vol"));
 }
 
 #[test]

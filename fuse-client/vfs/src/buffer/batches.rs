@@ -89,6 +89,14 @@ impl Batches {
             .all(|batch| matches!(batch.upload, Upload::Inline(_)))
     }
 
+    /// The upload of a batch that goes into a segment.
+    pub(crate) fn upload(&self, number: u64) -> Option<Awaited> {
+        match &self.sealed.get(&number)?.upload {
+            Upload::Segment(upload) => Some(upload.clone()),
+            Upload::Inline(_) => None,
+        }
+    }
+
     /// The last of the batches that can be committed without waiting, and how many these are.
     pub fn uploaded(&self) -> Option<(u64, usize)> {
         let done = self.sealed.iter().take_while(|(_, b)| b.upload.is_done());

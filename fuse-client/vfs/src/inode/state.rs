@@ -115,8 +115,10 @@ impl FileState {
             // The file has no other content, and `attr` may count these bytes already.
             attr.allocated = 0;
         }
+        if let Some(buffered) = self.data.attributes() {
+            *attr = buffered.over(attr);
+        }
         overlay(self.data.pieces(), self.data.mtime(), attr);
-        self.data.overlay_attributes(attr);
     }
 
     /// The server told `attr` as of `at`. `own_content`: in the reply to a change of the content by this mount, whose extents

@@ -48,29 +48,38 @@ impl Unflushed {
         self.attributes
     }
 
-    /// Buffers a change by the user `uid` that [`may_wait`].
+    /// Buffers a change that [`may_wait`], to a file that has the `committed` attributes.
     pub(crate) fn set_attributes(
         &mut self,
         change: &AttrChange,
-        attr: &v1::Attr,
-        uid: u32,
+        committed: &v1::Attr,
+        user: u32,
         now: i64,
     ) {
         let resolve = |time| match time {
             SetTime::Now => now,
             SetTime::At(at) => at,
         };
-        let former = self.attributes.unwrap_or_default();
-        let mtime = change.mtime.map(resolve);
+        let time = |value: Option<i64>, former| {
+            Some(v1::BufferedValue {
+                former,
+                value: value?,
+            })
+        };
+        let number = |value: Option<u32>, former: u32| time(value.map(i64::from), former.into());
+        let (earlier, mtime) = (
+            self.attributes.unwrap_or_default(),
+            change.mtime.map(resolve),
+        );
         self.attributes = Some(v1::BufferedAttributes {
-            mode: change.mode.map(|mode| mode & 0o7777).or(former.mode),
-            uid: change.uid.filter(|uid| *uid != attr.uid).or(former.uid),
-            gid: change.gid.filter(|gid| *gid != attr.gid).or(former.gid),
-            atime: change.atime.map(resolve).or(former.atime),
-            mtime: mtime.or(former.mtime),
-            ctime: now.max(attr.ctime.saturating_add(1)),
+            mode: number(change.mode.map(|it| it & 0o7777), committed.mode).or(earlier.mode),
+            uid: number(change.uid, committed.uid).or(earlier.uid),
+            gid: number(change.gid, committed.gid).or(earlier.gid),
+            atime: time(change.atime.map(resolve), committed.atime).or(earlier.atime),
+            mtime: time(mtime, committed.mtime).or(earlier.mtime),
+            ctime: now.max(committed.ctime.saturating_add(1)),
+            user,
         });
-        self.writer = Some(uid);
         if let Some(mtime) = mtime {
             self.set_mtime(mtime);
         }
@@ -79,19 +88,6 @@ impl Unflushed {
     /// They were committed without the data.
     pub(crate) fn attributes_committed(&mut self) {
         self.attributes = None;
-    }
-
-    /// Shows them in attributes that the server gave.
-    pub(crate) fn overlay_attributes(&self, attr: &mut v1::Attr) {
-        let Some(buffered) = self.attributes else {
-            return;
-        };
-        attr.mode = buffered.mode.unwrap_or(attr.mode);
-        attr.uid = buffered.uid.unwrap_or(attr.uid);
-        attr.gid = buffered.gid.unwrap_or(attr.gid);
-        attr.atime = buffered.atime.unwrap_or(attr.atime);
-        attr.mtime = buffered.mtime.unwrap_or(attr.mtime);
-        attr.ctime = attr.ctime.max(buffered.ctime);
     }
 }
 
@@ -163,15 +159,19 @@ mod tests {
         data.set_attributes(&change(Some(0o644), None, None), &attr, 0, NOW);
         data.set_attributes(&touch(5), &attr, 0, NOW);
         assert!(!data.is_empty());
-        let shown = |data: &Unflushed| data.attributes().map(|it| (it.mode, it.mtime));
-        assert_eq!(shown(&data), Some((Some(0o644), Some(5))));
+        let shown = |data: &Unflushed| {
+            data.attributes()
+                .map(|it| it.over(&attr))
+                .map(|it| (it.mode, it.mtime))
+        };
+        assert_eq!(shown(&data), Some((0o644, 5)));
         let write = Write {
             bytes: b"x",
             mtime: NOW,
             ..Write::default()
         };
         data.write(write, 100);
-        assert_eq!(shown(&data), Some((Some(0o644), None)));
+        assert_eq!(shown(&data), Some((0o644, attr.mtime)));
         assert_eq!(data.mtime(), Some(NOW));
     }
 }

@@ -30,7 +30,11 @@ pub fn user(command: &v1::Command) -> Option<u32> {
     let caller = || command.caller.as_ref().map(|caller| caller.uid);
     let uids: BTreeSet<Option<u32>> = match command.op.as_ref()? {
         Op::Batch(batch) => batch.changes.iter().map(user_of_change).collect(),
-        Op::Commit(commit) => commit.files.iter().map(|file| file.uid).collect(),
+        Op::Commit(commit) => {
+            let setters = commit.files.iter().filter_map(|file| file.attributes);
+            let writers = commit.files.iter().map(|file| file.uid);
+            writers.chain(setters.map(|it| Some(it.user))).collect()
+        }
         // An access time that the mount notes.
         Op::SetAttr(op) if op.keep_ctime => return None,
         Op::Create(_)
@@ -167,9 +171,10 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
                     });
                     if let Some(set) = file.attributes {
                         fields["attributes"] = json!({
-                            "mode": set.mode.map(|mode| format!("{mode:04o}")),
-                            "uid": set.uid,
-                            "gid": set.gid,
+                            "mode": set.mode.map(|it| format!("{:04o}", it.value)),
+                            "uid": set.uid.map(|it| it.value),
+                            "gid": set.gid.map(|it| it.value),
+                            "user": set.user,
                             "atime": set.atime.is_some(),
                             "mtime": set.mtime.is_some(),
                         });

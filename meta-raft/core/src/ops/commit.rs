@@ -278,7 +278,7 @@ fn commit_file<V: View>(
     balance: &mut Balance,
 ) -> OpResult<v1::Attr> {
     let ino = Ino(file.ino);
-    let size_before = inode.size;
+    let before = inode.attr(ino);
     let growth_before = balance.growth();
     let writes = !records.is_empty();
     let fresh = inode.allocated == 0;
@@ -293,7 +293,7 @@ fn commit_file<V: View>(
     let reserved = reserve::draw(txn, file.reservation, Resource::Bytes, growth)?;
     balance.exempt(ino, &inode, reserved);
     inode.size = inode.size.max(file.size_min);
-    if writes || inode.size != size_before {
+    if writes || inode.size != before.size {
         extents::content_changed(txn, ino, &mut inode);
         privileges::drop_capability(txn, ino, &mut inode)?;
     }
@@ -316,7 +316,7 @@ fn commit_file<V: View>(
         };
     }
     if let Some(attributes) = &attributes {
-        set_attr::apply_buffered(txn, ino, &mut inode, attributes)?;
+        set_attr::apply_buffered(txn, &mut inode, &before, attributes)?;
     }
     txn.put_inode(ino, &inode)?;
     Ok(inode.attr(ino))

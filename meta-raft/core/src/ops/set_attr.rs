@@ -27,22 +27,26 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
     })
 }
 
-/// Applies the attributes that come with a commit. The caller stores the inode.
+/// Applies the attributes that come with a commit, to a file that had `before` without the commit's
+/// data. The caller stores the inode.
 pub(super) fn apply_buffered<V: View>(
     txn: &mut Txn<V>,
-    ino: Ino,
     inode: &mut InodeRecord,
+    before: &v1::Attr,
     buffered: &v1::BufferedAttributes,
 ) -> OpResult<()> {
-    let at = |nanos| v1::SetTime {
-        to: Some(set_time::To::Nanos(nanos)),
+    let (ino, after) = (Ino(before.ino), buffered.over(before));
+    let number = |from: u32, to| (from != to).then_some(to);
+    let time = |from: i64, to| {
+        let to = (from != to).then_some(set_time::To::Nanos(to));
+        to.is_some().then_some(v1::SetTime { to })
     };
     let op = v1::SetAttr {
-        mode: buffered.mode,
-        uid: buffered.uid,
-        gid: buffered.gid,
-        atime: buffered.atime.map(at),
-        mtime: buffered.mtime.map(at),
+        mode: number(before.mode, after.mode),
+        uid: number(before.uid, after.uid),
+        gid: number(before.gid, after.gid),
+        atime: time(before.atime, after.atime),
+        mtime: time(before.mtime, after.mtime),
         ..v1::SetAttr::default()
     };
     // Programs have seen this time, so the commit must not look like another change.

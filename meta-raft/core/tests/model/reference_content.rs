@@ -164,6 +164,16 @@ impl Reference {
         let now = self.time;
         let node = self.nodes.get_mut(&file.ino).expect("a checked file");
         let size_before = node.size();
+        let changed = |set: Option<v1::BufferedValue>, current: i64| {
+            let set = set.filter(|it| it.former == current && it.value != current);
+            set.map(|it| it.value)
+        };
+        let set = file.attributes.unwrap_or_default();
+        let mode = changed(set.mode, node.mode.into());
+        let (uid, mtime) = (
+            changed(set.uid, node.uid.into()),
+            changed(set.mtime, node.mtime),
+        );
         if !file.extents.is_empty() || file.size_min > size_before {
             let content = Rc::make_mut(&mut node.content);
             for extent in &file.extents {
@@ -191,16 +201,14 @@ impl Reference {
                 false => node.ctime.max(written),
             };
         }
-        if let Some(set) = file.attributes {
-            node.mode = set.mode.unwrap_or(node.mode);
-            if let Some(uid) = set.uid {
-                node.uid = uid;
-                node.kill_suidgid();
-                node.drop_capability();
-            }
-            node.mtime = set.mtime.unwrap_or(node.mtime);
-            node.ctime = node.ctime.max(set.ctime.min(now));
+        node.mode = mode.map_or(node.mode, |it| it as u32);
+        if let Some(uid) = uid {
+            node.uid = uid as u32;
+            node.kill_suidgid();
+            node.drop_capability();
         }
+        node.mtime = mtime.unwrap_or(node.mtime);
+        node.ctime = node.ctime.max(set.ctime.min(now));
     }
 
     pub(crate) fn fallocate(&mut self, op: &v1::Fallocate) -> Result<(), FsError> {

@@ -753,6 +753,12 @@ impl Writer {
                 offset += u64::from(piece.length);
                 extents.push(extent);
             }
+            let node_now = reference.nodes.get(&ino);
+            // Some former values are outdated.
+            let over = |current: i64, values: i64| v1::BufferedValue {
+                former: current + i64::from(size_min % 11 == 0),
+                value: i64::from(*size_min) % values,
+            };
             commits.push(v1::FileCommit {
                 ino,
                 extents,
@@ -770,12 +776,14 @@ impl Writer {
                 base_seq: (size_min % 17 == 5).then_some(u64::MAX),
                 known_seq: None,
                 reservation: None,
-                attributes: (size_min % 7 < 2).then(|| v1::BufferedAttributes {
-                    mode: (flags & 2 != 0).then_some(u32::from(*size_min) & 0o777),
-                    uid: (flags & 4 != 0).then_some(u32::from(*size_min) % 3),
-                    mtime: (size_min % 7 == 0).then_some(i64::from(*size_min)),
-                    ctime: reference.time + 700 * (i64::from(size_min % 4) - 2),
-                    ..v1::BufferedAttributes::default()
+                attributes: node_now.filter(|_| size_min % 7 < 2).map(|it| {
+                    v1::BufferedAttributes {
+                        mode: (flags & 2 != 0).then(|| over(it.mode.into(), 0o1000)),
+                        uid: (flags & 4 != 0).then(|| over(it.uid.into(), 3)),
+                        mtime: (size_min % 7 == 0).then(|| over(it.mtime, 1000)),
+                        ctime: reference.time + 700 * (i64::from(size_min % 4) - 2),
+                        ..v1::BufferedAttributes::default()
+                    }
                 }),
                 // Nothing depends on it.
                 uid: flags.is_multiple_of(2).then_some(u32::from(*size_min)),

@@ -471,7 +471,10 @@ fn a_commit_gives_its_data_to_an_acknowledged_owner_whatever_the_quota() {
                 ..v1::Extent::default()
             }],
             attributes: Some(v1::BufferedAttributes {
-                uid: Some(7),
+                uid: Some(v1::BufferedValue {
+                    former: 0,
+                    value: 7,
+                }),
                 ..v1::BufferedAttributes::default()
             }),
             ..v1::FileCommit::default()

@@ -38,8 +38,16 @@ impl Data {
         if !may_wait(change, attr, now) || changes_payer && !has_no_quotas {
             return false;
         }
+        let Some((committed, _)) = self.cx.coherence.cache.attr(inode.ino) else {
+            return false;
+        };
         let mut state = inode.state();
-        if !state.data.is_new() {
+        // The changelog names one user for all of them.
+        let is_of_another_user = state
+            .data
+            .attributes()
+            .is_some_and(|it| it.user != caller.uid);
+        if !state.data.is_new() || is_of_another_user {
             return false;
         }
         if let Some(buffer) = self.cx.coherence.inodes.shared.get() {
@@ -49,7 +57,9 @@ impl Data {
         if is_first {
             state.begin_writing(session.seen(), self.cx.stamp(), Instant::now());
         }
-        state.data.set_attributes(change, attr, caller.uid, now);
+        state
+            .data
+            .set_attributes(change, &committed, caller.uid, now);
         drop(state);
         if is_first {
             self.dirty.insert(inode.clone());
@@ -79,18 +89,15 @@ impl Data {
 
     /// Commits what is buffered of the attributes. The caller holds `changing`.
     pub(super) async fn commit_attributes(&self, inode: &Inode) -> Result<(), ClientError> {
-        let file = {
-            let state = inode.state();
-            v1::FileCommit {
-                ino: inode.ino,
-                attributes: state.data.attributes(),
-                uid: state.data.writer(),
-                ..v1::FileCommit::default()
-            }
-        };
-        if file.attributes.is_none() {
+        let Some(attributes) = inode.state().data.attributes() else {
             return Ok(());
-        }
+        };
+        let file = v1::FileCommit {
+            ino: inode.ino,
+            attributes: Some(attributes),
+            uid: Some(attributes.user),
+            ..v1::FileCommit::default()
+        };
         let build = || v1::Commit {
             files: vec![file],
             segments: Vec::new(),

@@ -225,6 +225,7 @@ impl Data {
 
     /// As [`Self::flush`], for a caller that holds `changing`, and that calls [`Self::settle`] when it has let go.
     pub(crate) async fn flush_locked(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
+        let _waiting = self.join_crowd(inode).await;
         let flushed = self
             .flush_all_locked(std::slice::from_ref(inode), true)
             .await;
@@ -238,7 +239,7 @@ impl Data {
     ) -> Vec<FsResult<()>> {
         let mut outcomes: Vec<Option<FsResult<()>>> = vec![None; inodes.len()];
         for attempt in 0..FENCED_MAX {
-            let (mut under_way, mut flushes, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
+            let (mut under_way, mut flushes) = (Vec::new(), Vec::new());
             for (place, inode) in inodes.iter().enumerate() {
                 if outcomes[place].is_some() {
                     continue;
@@ -250,7 +251,7 @@ impl Data {
                 }
                 // The cluster may have rejected the first attempt for its limits on inline data.
                 if may_inline && attempt == 0 {
-                    waiting.extend(self.seal_awaited(inode.ino, &mut state));
+                    self.seal_awaited(inode.ino, &mut state);
                 }
                 self.seal(inode, &mut state, false);
                 let flush = state.data.begin_flush();

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Ino;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
@@ -18,10 +18,14 @@ use heliofs_proto::limits::{
 use parking_lot::Mutex;
 
 use super::crowd::{Crowd, LIGHT_BYTES_MAX};
+use super::upload::uploaded;
 use crate::context::Context;
 use crate::data::Data;
 use crate::errno::FsResult;
 use crate::inode::{FileState, Inode};
+
+/// How long a flush in a crowd waits for its upload, before it uses the log after all.
+const CROWD_WAIT: Duration = Duration::from_secs(1);
 
 /// A flush in the crowd, which leaves it when this is dropped.
 pub(super) struct Waiting<'a> {
@@ -123,23 +127,39 @@ impl Data {
     }
 
     /// Somebody waits for this file's flush: seals its data inline if the policy admits that.
-    pub(super) fn seal_awaited(&self, ino: u64, state: &mut FileState) -> Option<Waiting<'_>> {
-        let bytes = self.allowance_needed(ino, state).filter(|it| *it > 0)?;
-        // A database waits for one flush of its log at a time, so only latency counts for it.
-        let is_new = state.size_hint == 0;
-        let is_heavy = (LIGHT_BYTES_MAX + 1..=COMMAND_BYTES_MAX as u64).contains(&bytes);
-        let (crowd, mut waiting, mut uploads) = (&self.inline.crowd, None, false);
-        if is_new
-            && is_heavy
-            && let Some(upload) = self.uploader.packer.upload_time()
-        {
-            uploads = crowd.lock().join(bytes, upload, Instant::now());
-            waiting = Some(Waiting { crowd, bytes });
-        }
-        if !uploads && self.inline.admits(bytes) {
+    pub(super) fn seal_awaited(&self, ino: u64, state: &mut FileState) {
+        let needed = self.allowance_needed(ino, state);
+        if needed.is_some_and(|bytes| bytes > 0 && self.inline.admits(bytes)) {
             state.data.seal_inline();
         }
-        waiting
+    }
+
+    /// Comes before a flush that somebody waits for, and uploads the data if the file is in a crowd.
+    /// That is only to save time, so a bucket that fails leaves the data as it was. The caller holds
+    /// `changing`.
+    pub(super) async fn join_crowd(self: &Arc<Self>, inode: &Arc<Inode>) -> Option<Waiting<'_>> {
+        let (waiting, first, upload) = {
+            let mut state = inode.state();
+            // A database waits for one flush of its log at a time, so only latency counts for it.
+            let is_new = state.size_hint == 0 && state.data.deferral.queued().is_none();
+            let is_heavy = |it: &u64| (LIGHT_BYTES_MAX + 1..=COMMAND_BYTES_MAX as u64).contains(it);
+            let needed = self.allowance_needed(inode.ino, &state);
+            let bytes = needed.filter(|it| is_new && is_heavy(it))?;
+            let (crowd, takes) = (&self.inline.crowd, self.uploader.packer.upload_time()?);
+            let uploads = crowd.lock().join(bytes, takes, Instant::now());
+            let (waiting, first) = (Waiting { crowd, bytes }, state.data.batches().last() + 1);
+            if !uploads {
+                return Some(waiting);
+            }
+            self.seal(inode, &mut state, false);
+            (waiting, first, state.data.batches().upload(first)?)
+        };
+        self.uploader.pack();
+        let outcome = tokio::time::timeout(CROWD_WAIT, uploaded(upload)).await;
+        if !matches!(outcome, Ok(Ok(_))) {
+            inode.state().data.take_back(first);
+        }
+        Some(waiting)
     }
 
     /// Like [`Self::seal_awaited`], before [`Self::flush_many`]. The files count as one flush,
