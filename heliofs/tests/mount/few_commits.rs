@@ -173,7 +173,9 @@ fn buffered_attributes_undo_no_change_by_another_host() {
         let mut file = create_private(&writer.join(&name));
         file.write_all(content.as_bytes()).unwrap();
         restore_attributes(&file);
-        shell(&other.path, &format!("echo > {name}; chmod 400 {name}"));
+        // A child process would close its copy of the descriptor, and so flush the file.
+        fs::write(other.join(&name), "x").unwrap();
+        fs::set_permissions(other.join(&name), Permissions::from_mode(0o400)).unwrap();
         let written = attributes(&other.join(&name)).3;
         drop(file);
         assert_eq!(attributes(&other.join(&name)), (0o400, 1234, 567, written));
