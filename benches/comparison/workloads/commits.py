@@ -27,6 +27,7 @@ def run(system: System) -> None:
         path.touch()
         with open(path) as file:
             repeat(system, COMMIT, lambda: os.utime(file.fileno()))
+        Path("token").touch(0o600)
         Path("token").write_text(os.environ["HELIOFS_TOKEN"])
         target = ("--url", system.url, "--volume", "vol", "--token-file", "token")
         measure_rates(system, "commits", *target)

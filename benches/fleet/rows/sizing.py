@@ -25,6 +25,10 @@ def clients(bench: Bench, result: Result) -> None:
     before = memory_mib(leader, "RssAnon")
     with bench.measure(cluster, result.costs, "Connect a client", count):
         hosts = {it.pid for it in bench.library_clients(cluster, count)}
+    # Clients keep their leases for up to this long, and then rest.
+    with bench.measure(cluster, result.costs, "A second of a client that was just active") as fresh:
+        time.sleep(IDLE_SECONDS)
+    fresh.count = count * fresh.seconds
     rounds = cluster.metric(cluster.leader(), "read_index_seconds_count")
     with bench.measure(cluster, result.costs, "A second of an idle client") as idle:
         time.sleep(IDLE_SECONDS)
