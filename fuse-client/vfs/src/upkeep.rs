@@ -153,7 +153,10 @@ impl Upkeep {
     async fn run_events(self: Arc<Self>) {
         loop {
             let session = self.cx.session();
-            session.allow_rest();
+            // Without a lease, the first operations of a burst could not be deferred.
+            if !self.cx.options.defer_close && !self.cx.options.defer_names {
+                session.allow_rest();
+            }
             let Some(mut events) = session.events() else {
                 tracing::error!(
                     "the session's event receiver is already taken, so a lost session will not be renewed"

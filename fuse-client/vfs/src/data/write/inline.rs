@@ -152,9 +152,11 @@ impl Data {
                 return Some(waiting);
             }
             self.seal(inode, &mut state, false);
-            (waiting, first, state.data.batches().upload(first)?)
+            let upload = state.data.batches().upload(first)?;
+            drop(state);
+            self.uploader.pack_soon(takes);
+            (waiting, first, upload)
         };
-        self.uploader.pack();
         let outcome = tokio::time::timeout(CROWD_WAIT, uploaded(upload)).await;
         if !matches!(outcome, Ok(Ok(_))) {
             inode.state().data.take_back(first);

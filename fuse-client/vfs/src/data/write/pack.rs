@@ -1,8 +1,8 @@
 //! Packing: small batches of all files share segments.
 //!
 //! A batch that fills no segment waits here. The flush that brought it asks for a segment (`Uploader::pack`): it leaves at once if
-//! no packed segment is on its way, otherwise with everything that gathers during a part of the time
-//! that an upload takes. Whatever fills a segment leaves without
+//! no packed segment is on its way, otherwise with everything that gathers meanwhile (but not for longer than [`PATIENCE`], since
+//! one slow request must not hold up everybody). Whatever fills a segment leaves without
 //! waiting. Files are packed in the order in which they come, so that neighbours of a directory lie side by side.
 
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use crate::buffer::stored::Uploaded;
 /// Longest wait for a segment that is on its way.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// Batches gather for this part of an upload's duration, which bounds both the time that sharing
-/// adds to a flush and the number of small uploads in flight.
+/// Batches that are uploaded to save time gather for only this part of an upload's duration. That
+/// bounds both the time that sharing adds to them and the number of small uploads in flight.
 const GATHERING_DIVISOR: u32 = 8;
 
 /// What an upload is expected to take until one has been measured.
@@ -96,13 +96,12 @@ impl Packer {
         (waiting.under_way, waiting.last_upload) = (false, Some(took));
     }
 
-    /// After what time the caller is to look again, unless nobody waits or another caller does that.
-    fn needs_timer(&self) -> Option<Duration> {
+    /// Whether the caller is to look again when patience is over.
+    fn needs_timer(&self) -> bool {
         let mut waiting = self.waiting.lock();
         let needed = !waiting.parts.is_empty() && !waiting.timed;
         waiting.timed |= needed;
-        let gathering = waiting.last_upload.map(|it| it / GATHERING_DIVISOR);
-        needed.then(|| gathering.map_or(PATIENCE, |it| it.min(PATIENCE)))
+        needed
     }
 
     /// How long an upload takes. `None`: the bucket has been failing or ignoring them for a while.
@@ -127,6 +126,15 @@ impl Packer {
 impl Uploader {
     /// Somebody waits for what is in line: sends off what may leave.
     pub(super) fn pack(self: &Arc<Self>) {
+        self.pack_within(PATIENCE);
+    }
+
+    /// Like [`Self::pack`], for data that could have gone inline. An upload takes about `upload`.
+    pub(super) fn pack_soon(self: &Arc<Self>, upload: Duration) {
+        self.pack_within(upload / GATHERING_DIVISOR);
+    }
+
+    fn pack_within(self: &Arc<Self>, patience: Duration) {
         while let Some((parts, full)) = self.packer.next(self.cx.options.segment_bytes) {
             let uploader = self.clone();
             self.cx.runtime.spawn_boxed(async move {
@@ -139,7 +147,7 @@ impl Uploader {
                 }
             });
         }
-        if let Some(patience) = self.packer.needs_timer() {
+        if self.packer.needs_timer() {
             let uploader = self.clone();
             self.cx.runtime.spawn_boxed(async move {
                 tokio::time::sleep(patience).await;
@@ -253,24 +261,13 @@ mod tests {
         let mut tested = Tested::default();
         tested.add(10);
         assert!(tested.next().is_some());
-        assert_eq!(tested.packer.needs_timer(), None, "nobody waits");
+        assert!(!tested.packer.needs_timer(), "nobody waits");
         tested.add(20);
         assert!(tested.next().is_none());
-        assert_eq!(tested.packer.needs_timer(), Some(PATIENCE));
-        assert_eq!(tested.packer.needs_timer(), None, "one timer is enough");
+        assert!(tested.packer.needs_timer());
+        assert!(!tested.packer.needs_timer(), "one timer is enough");
         tested.packer.timer_ended();
         assert_eq!(tested.next(), Some((vec![20], false)));
-    }
-
-    #[test]
-    fn batches_gather_for_a_part_of_the_time_that_an_upload_takes() {
-        for (took_ms, gathers_ms) in [(80, 10), (60_000, 250)] {
-            let mut tested = Tested::default();
-            tested.packer.go_on(Duration::from_millis(took_ms));
-            tested.add(10);
-            let gathers = Duration::from_millis(gathers_ms);
-            assert_eq!(tested.packer.needs_timer(), Some(gathers));
-        }
     }
 
     #[test]
