@@ -1,7 +1,7 @@
 //! The probe that a bucket must pass before a command adopts it.
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::StorageConfig;
 
@@ -36,9 +36,12 @@ impl Bucket {
         boxed(async move {
             let mut content = vec![0; length];
             rand::fill(&mut content[..]);
-            let (content, shards) = (Bytes::from(content), self.shards());
-            let probes = shards.iter().map(|shard| probe(shard, &name, &content));
-            join_all(probes).await.into_iter().collect()
+            let content = Bytes::from(content);
+            // One after another: by mistake, two shards may be one bucket, and share the object.
+            for shard in &self.shards() {
+                probe(shard, &name, &content).await?;
+            }
+            Ok(())
         })
     }
 }
