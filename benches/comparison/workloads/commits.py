@@ -49,7 +49,12 @@ def measure_limits(system: System) -> None:
     os.close(directory)
     generate(system, LOOPBACK, "loopback")
     with open("log", "ab", buffering=0) as log:
-        repeat(system, APPEND, lambda: (log.write(bytes(128)), os.fdatasync(log)))
+
+        def append() -> None:
+            log.write(bytes(128))
+            os.fdatasync(log)
+
+        repeat(system, APPEND, append)
 
 
 def repeat(system: System, label: str, call: Callable[[], object]) -> None:
