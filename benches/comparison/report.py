@@ -138,13 +138,14 @@ def programs(results: Results, group: str, title: str) -> str:
     return f"{times}\n\nNode peak RSS: {peaks}." if peaks else times
 
 
+def samples_of(results: Results, group: str) -> list[tuple[str, str]]:
+    """Each label of a group with each system that has measured it, in the order of the run."""
+    trials = [trial for trial in results.trials if trial.group == group]
+    return list(dict.fromkeys((label, it.system) for it in trials for label in it.samples))
+
+
 def single_commits(results: Results) -> str:
-    measured = dict.fromkeys(
-        (label, trial.system)
-        for trial in results.trials
-        if trial.group == "commits"
-        for label in trial.samples
-    )
+    measured = samples_of(results, "commits")
     columns = {"median_ms": 3, "p99_ms": 3, "per_second": 0}
     lines = [
         [label, NAMES[system], *(value(results, system, label, *it) for it in columns.items())]
@@ -191,12 +192,7 @@ def lines_with(results: Results, digits: dict[str, int]) -> list[list[str]]:
 
 
 def memory(results: Results) -> str:
-    measured = dict.fromkeys(
-        (label, trial.system)
-        for trial in results.trials
-        if trial.group == "memory"
-        for label in trial.samples
-    )
+    measured = samples_of(results, "memory")
     lines = []
     for label, system in measured:
         # A bound must hold in every round, so a median would hide what matters.
