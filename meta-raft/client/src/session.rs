@@ -19,6 +19,7 @@ mod calls;
 mod clock;
 mod confirmations;
 mod driver;
+mod handshake;
 mod holder;
 mod holds;
 pub mod lease;
@@ -30,6 +31,7 @@ mod pulse;
 mod read_leases;
 mod recovery;
 mod rest;
+mod shared;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -51,12 +53,13 @@ use crate::cluster::Cluster;
 use crate::error::{AttachError, ClusterError};
 use crate::regions::{Region, RegionSet, Reign};
 pub use calls::position_of;
-use driver::{Driver, Shared};
+use driver::Driver;
 pub use holder::HolderNotice;
 #[doc(hidden)]
 pub use overdue::OverdueReply;
 #[doc(hidden)]
 pub use recovery::Recorder;
+use shared::Shared;
 #[doc(hidden)]
 pub use transfer::SessionState;
 

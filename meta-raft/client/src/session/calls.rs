@@ -13,8 +13,8 @@ use heliofs_proto::v1::response::Body as Answer;
 use tokio::time::timeout;
 
 use super::Session;
-use super::driver::wake;
 use super::opens::Ticket;
+use super::shared::wake;
 use super::state::Wish;
 use crate::error::ClientError;
 

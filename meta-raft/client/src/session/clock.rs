@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use heliofs_proto::clock::BootInstant;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::{Shared, wake};
 use super::read_leases::LENT_FOR;
 use super::rest::{self, IDLE_LEASES};
+use super::shared::{Shared, wake};
 use super::state::State;
 
 /// The clock's resolution. All operations share one timer, and deadlines are this much late at most.

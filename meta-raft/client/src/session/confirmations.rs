@@ -9,7 +9,7 @@ use futures::{FutureExt, StreamExt};
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 
-use super::driver::Shared;
+use super::shared::Shared;
 
 /// Each confirmation is sent as soon as it is ready, so a busy directory delays no other.
 #[derive(Default)]

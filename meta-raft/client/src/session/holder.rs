@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, request::Body};
 
-use super::driver::wake;
+use super::shared::wake;
 use super::{Recalled, Session};
 use crate::error::ClientError;
 

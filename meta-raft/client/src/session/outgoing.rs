@@ -12,7 +12,7 @@ use heliofs_proto::v1;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
-use super::driver::Shared;
+use super::shared::Shared;
 
 /// How long after a command a release waits for a request to travel with. A program that closes
 /// a file usually goes on to the next, and a frame of its own costs both sides a wake-up.

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::Session;
 use super::calls::mutated;
-use super::driver::wake;
+use super::shared::wake;
 use super::state::Outcome;
 use crate::error::ClientError;
 

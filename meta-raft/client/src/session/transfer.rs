@@ -10,7 +10,8 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::{Driver, wake};
+use super::driver::Driver;
+use super::shared::{Shared, wake};
 use super::{Handle, Session, SessionOptions};
 use crate::error::{AttachError, ClientError};
 use crate::regions::Region;
@@ -191,7 +192,7 @@ impl Session {
         start: Start,
     ) -> BoxFuture<'static, Result<Self, AttachError>> {
         let home = self.shared().home.lock().clone();
-        let shared = super::driver::Shared::new(self.shared().regions.clone(), home, options);
+        let shared = Shared::new(self.shared().regions.clone(), home, options);
         shared.skip_attempts(saved.next_attempt);
         let inline_max = self.inline_max();
         {
