@@ -145,13 +145,14 @@ pub(crate) fn must_shut(voters: &[Voter]) -> bool {
 pub(crate) fn grows(command: &v1::Command) -> bool {
     match &command.op {
         Some(Op::Put(put)) => !put.remove,
+        // Without extents it changes only attributes.
+        Some(Op::Commit(commit)) => commit.files.iter().any(|file| !file.extents.is_empty()),
         op => matches!(
             op,
             Some(
                 Op::Create(_)
                     | Op::Link(_)
                     | Op::SetXattr(_)
-                    | Op::Commit(_)
                     | Op::CopyRange(_)
                     | Op::CloneFiles(_)
             )
@@ -170,6 +171,22 @@ mod tests {
         assert!(is_short(255 << 20, 1 << 40, false));
         assert!(!is_short(255 << 20, 1 << 30, false));
         assert!(is_short(127 << 20, 1 << 30, false));
+    }
+
+    #[test]
+    fn attributes_can_be_committed_when_there_is_no_room() {
+        let commit = |extents| v1::Command {
+            op: Some(Op::Commit(v1::Commit {
+                segments: Vec::new(),
+                files: vec![v1::FileCommit {
+                    extents: vec![v1::Extent::default(); extents],
+                    attributes: Some(v1::BufferedAttributes::default()),
+                    ..v1::FileCommit::default()
+                }],
+            })),
+            ..v1::Command::default()
+        };
+        assert!(grows(&commit(1)) && !grows(&commit(0)));
     }
 
     #[test]

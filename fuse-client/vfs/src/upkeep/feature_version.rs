@@ -1,10 +1,10 @@
-//! Notices when a volume reaches the feature versions that change how small data is stored.
+//! Notices when a volume reaches the feature versions that change how small files are committed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
+use heliofs_proto::limits::CORE_LEVEL_FAST_COMMITS;
 
 use super::Upkeep;
 
@@ -19,7 +19,11 @@ impl Upkeep {
     pub(super) async fn run_feature_version(self: Arc<Self>) {
         self.await_inline_encryption().await;
         let inline = &self.data.inline;
-        while inline.reaches_feature_version(CORE_LEVEL_SMALL_DATA).await != Ok(true) {
+        while inline
+            .reaches_feature_version(CORE_LEVEL_FAST_COMMITS)
+            .await
+            != Ok(true)
+        {
             tokio::time::sleep(SLOW_POLL_EVERY).await;
         }
     }
