@@ -424,6 +424,7 @@ impl Compactor<'_> {
         let segment = filling.builder.finish();
         let (mut record, length) = (segment.record(), segment.length);
         record.data_bytes -= filling.padding;
+        let _upload = self.ids.optional_upload().ok_or(CompactError::LeaseLost)?;
         self.store.put(segment).await?;
         for moves in filling.moves.chunks(MOVES) {
             let op = Op::Relocate(v1::Relocate {

@@ -66,7 +66,7 @@ pub struct Fs {
     pub(crate) data: Arc<Data>,
     names: Arc<Names>,
     pub(crate) kernel: Arc<Kernel>,
-    upkeep: Arc<Upkeep>,
+    pub(crate) upkeep: Arc<Upkeep>,
 }
 
 impl std::fmt::Debug for Fs {

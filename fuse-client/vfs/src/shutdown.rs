@@ -98,6 +98,8 @@ impl Shutdown {
             if missing.is_empty() {
                 fs.close_all().await;
                 give_up.run_until_cancelled(fs.data.mover.move_last()).await;
+                let clean_up = fs.upkeep.leave_no_segment_behind();
+                give_up.run_until_cancelled(clean_up).await;
             }
             lost.extend(left(fs, missing, false).await);
             let mut earlier = std::mem::take(&mut *self.lost.lock());

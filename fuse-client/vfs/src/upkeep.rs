@@ -30,6 +30,7 @@ use heliofs_proto::tick::Ticks;
 use meta_client::{Event, Session};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::data::Data;
@@ -53,6 +54,8 @@ pub(crate) struct Upkeep {
     kernel: Arc<Kernel>,
     /// The data of earlier processes has been taken over, so a flush includes it.
     has_resumed: AtomicBool,
+    /// The last abandoned segment has been deleted.
+    has_cleaned_up: CancellationToken,
 }
 
 impl Upkeep {
@@ -65,6 +68,7 @@ impl Upkeep {
             data: data.clone(),
             kernel: kernel.clone(),
             has_resumed: AtomicBool::new(false),
+            has_cleaned_up: CancellationToken::new(),
         });
         let (runtime, options) = (&cx.runtime, &cx.options);
         runtime.spawn_boxed(upkeep.clone().run_events());

@@ -193,6 +193,7 @@ impl Compactor<'_> {
         let frames = load.runs.iter().map(frame).collect();
         let (segment, numbers) = self.store.build(id, frames).await?;
         let record = segment.record();
+        let _upload = self.ids.optional_upload().ok_or(CompactError::LeaseLost)?;
         self.store.put(segment).await?;
         done.written_segments += 1;
         done.written_bytes += record.length;

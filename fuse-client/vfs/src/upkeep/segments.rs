@@ -30,6 +30,9 @@ const ABANDONED: usize = 64;
 /// Abandoned segments that are kept in mind while the bucket does not delete them.
 const LEFT_MAX: usize = 4096;
 
+/// How long a client that stops waits for its uploads while none of them finishes.
+const CLEAN_UP_WAIT: Duration = Duration::from_secs(5);
+
 /// Sparse segments asked for at once.
 const SPARSE: u32 = 256;
 
@@ -92,7 +95,10 @@ async fn still_sparse(
 
 impl Upkeep {
     /// Deletes segments that this mount has stored, or may have, and that no commit will name.
+    /// Returns after the last upload of a client that stops.
     pub(super) async fn run_abandoned(self: Arc<Self>, mut unnamed: UnboundedReceiver<SegmentId>) {
+        let _done = self.has_cleaned_up.clone().drop_guard();
+        let uploads = &self.data.uploader.segment_ids.uploads;
         // Those that the bucket did not delete when it was away.
         let mut left: VecDeque<SegmentId> = VecDeque::new();
         let mut again = tokio::time::interval(DELETION_PAUSE_MAX);
@@ -104,6 +110,12 @@ impl Upkeep {
                 _ = unnamed.recv_many(&mut ids, ABANDONED) => {}
                 _ = again.tick(), if !left.is_empty() => {
                     ids.extend(left.drain(..left.len().min(ABANDONED)));
+                }
+                () = uploads.wait() => {
+                    if unnamed.is_empty() {
+                        return;
+                    }
+                    continue;
                 }
             }
             let store = self.data.store();
@@ -125,6 +137,21 @@ impl Upkeep {
                     }
                 }
             }
+        }
+    }
+
+    /// Ends compaction, and waits until each segment that this client has uploaded is named or
+    /// deleted. Whatever a failing bucket or cluster prevents is left for gc.
+    pub(crate) async fn leave_no_segment_behind(&self) {
+        let uploads = &self.data.uploader.segment_ids.uploads;
+        uploads.close();
+        if !uploads.is_empty() {
+            tracing::info!("waiting for unfinished uploads");
+        }
+        let cleaned_up = self.has_cleaned_up.cancelled();
+        let storage = &self.data.storage;
+        if (storage.while_data_moves(CLEAN_UP_WAIT, cleaned_up).await).is_none() {
+            tracing::info!("some uploads were abandoned; `heliofs gc --delete` removes them");
         }
     }
 

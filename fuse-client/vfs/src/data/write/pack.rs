@@ -136,10 +136,11 @@ impl Uploader {
 
     fn pack_within(self: &Arc<Self>, patience: Duration) {
         while let Some((parts, full)) = self.packer.next(self.cx.options.segment_bytes) {
-            let uploader = self.clone();
+            let (uploader, upload) = (self.clone(), self.segment_ids.uploads.token());
             self.cx.runtime.spawn_boxed(async move {
                 let begun = Instant::now();
                 uploader.upload_packed(parts).await;
+                drop(upload);
                 if !full {
                     uploader.packer.go_on(begun.elapsed());
                     // Those that came meanwhile share the next one.

@@ -175,6 +175,7 @@ impl Data {
                 let memory = self.cx.coherence.budget.upload(memory);
                 let (sender, receiver) = watch::channel(None);
                 let (data, inode) = (self.clone(), inode.clone());
+                let upload = self.uploader.segment_ids.uploads.token();
                 self.cx.runtime.spawn_boxed(async move {
                     // Before its bytes are copied into a segment. What is not wanted any more keeps no record.
                     let turn = tokio::select! {
@@ -186,6 +187,7 @@ impl Data {
                     let stored = uploaded.is_ok();
                     // Nobody listens when the batch was dropped with its inode.
                     sender.send_replace(Some(Arc::new(uploaded)));
+                    drop((sender, upload));
                     if stored {
                         data.commit_when_many(&inode).await;
                     }
