@@ -7,5 +7,6 @@
 
 pub(crate) mod allowance;
 pub(crate) mod shuffle;
+pub(crate) mod span;
 mod stream;
 pub mod window;

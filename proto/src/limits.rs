@@ -82,6 +82,10 @@ pub const CORE_LEVEL_REGIONS: u32 = 16;
 #[doc(hidden)]
 pub const CORE_LEVEL_FAST_COMMITS: u32 = 16;
 
+/// From this feature version on, a copy is made from a pinned view, and compaction joins extents.
+#[doc(hidden)]
+pub const CORE_LEVEL_VIEWS: u32 = 17;
+
 /// The most backup marks, and the most held dumps, that a volume can have. They share one record.
 pub const MOMENTS_MAX: usize = 1000;
 

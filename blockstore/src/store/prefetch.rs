@@ -21,6 +21,7 @@ use crate::cache::PageKey;
 use crate::cache::disks::Disks;
 use crate::read::allowance::Allowance;
 use crate::read::shuffle::PIECE_BYTES;
+use crate::read::span::{Span, spans, spans_ahead};
 use crate::segment::layout::{FINE_PAGE_BYTES, PAGE_BYTES};
 use crate::{FrameNumber, FrameRange, ReadAhead, StoreOptions};
 
@@ -37,6 +38,9 @@ const CONNECTION_BYTES_MAX: u64 = 1 << 20;
 
 /// Threads that have the kernel load parts of cache files, each up to 4 MiB at a time.
 const DISK_LOADS_MAX: usize = 8;
+
+/// The patches of this much of a file are fetched together. Compaction merges them by segment size.
+const PATCHES_AHEAD_BYTES: u64 = 4 << 20;
 
 /// The read-ahead of one store.
 #[derive(Debug)]
@@ -190,6 +194,16 @@ impl Prefetcher {
         }
     }
 
+    /// Counts ranges that were fetched along, and that nobody is going to read.
+    fn skip(&self, gaps: &[FrameRange]) {
+        for at in gaps {
+            for held in self.state.lock().overlapping(at, at.pages()) {
+                let skipped = bytes_in(at, &held.pages);
+                held.read_bytes += skipped.end - skipped.start;
+            }
+        }
+    }
+
     /// Keeps the runs that have parts of `at` until those parts are read, too.
     fn extend(&self, at: &FrameRange) {
         for held in self.state.lock().overlapping(at, at.pages()) {
@@ -281,6 +295,17 @@ impl SegmentStore {
         }
     }
 
+    /// Comes before the reads of `ranges`, and begins one request for those that share a frame.
+    #[doc(hidden)]
+    pub fn join_reads(&self, ranges: &[FrameRange]) {
+        for span in spans(ranges) {
+            if span.is_joined && span.all.pages().len() > 1 {
+                self.shared.prefetch(&span.all, Delivery::Memory);
+                self.shared.prefetcher.skip(&span.gaps);
+            }
+        }
+    }
+
     /// Reads ahead of a `read` of a file of `size` bytes, by at most `bytes_max`. `locate` gives the
     /// frames of a range of the file, or the offset from which its extents are unknown.
     ///
@@ -325,8 +350,14 @@ impl SegmentStore {
                 let rest = rest.min(first.length);
                 (first.offset, first.length) = (first.offset + rest, first.length - rest);
             }
-            for frame in &known {
+            let further = range.end..range.end + PATCHES_AHEAD_BYTES.min(bytes_max);
+            let later = || locate(further).unwrap_or_default();
+            for Span {
+                all: frame, gaps, ..
+            } in &spans_ahead(known, later)
+            {
                 let requested = self.shared.prefetch(frame, delivery);
+                self.shared.prefetcher.skip(gaps);
                 if requested.bytes > 0 && !self.shared.may_be_on_disk(frame) {
                     window.shuffle.earn(requested.bytes);
                 }

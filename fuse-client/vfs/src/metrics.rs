@@ -95,6 +95,7 @@ pub struct Metrics {
     pub staged_oldest_seconds: IntGauge,
     /// Dead segments that this mount deleted from the bucket.
     pub deleted_segments: IntCounter,
+    pub(crate) compacted_bytes: IntCounter,
     /// Changes of names and attributes that were answered ahead of the cluster.
     pub ahead_changes: IntCounter,
     /// Batches in which those took effect.
@@ -201,6 +202,10 @@ impl Metrics {
             deleted_segments: counter(
                 "heliofs_fuse_deleted_segments_total",
                 "Dead segments deleted from the bucket",
+            )?,
+            compacted_bytes: counter(
+                "heliofs_fuse_compacted_bytes_total",
+                "Bytes that compaction has written to the bucket. Divide it by the bytes that programs have written to get its write amplification",
             )?,
             ahead_changes: counter(
                 "heliofs_fuse_ahead_changes_total",

@@ -4,7 +4,7 @@
 //! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
 //! - `queries`: others want a delegated file's attributes; `reclaim`: takes delegations again for unflushed data
 //! - `revalidate`: checks the versions of open files that the leader has stopped tracking
-//! - `segments`: deletes dead segments, compacts sparse ones
+//! - `segments`: deletes dead segments; `compaction`: rewrites sparse, small and fragmented data
 //! - `feature_version`: notices the versions that change how small data is stored
 //! - `activity`: reports throughput and unflushed data to the leader
 //! - `space`: follows the limits and returns idle reservations
@@ -12,6 +12,7 @@
 mod activity;
 mod adopt;
 mod calls;
+mod compaction;
 mod feature_version;
 mod queries;
 mod recalls;

@@ -110,7 +110,7 @@ pub(crate) enum Command {
     Fsck(commands::fsck::Options),
     /// Find objects that no metadata refers to.
     Gc(commands::gc::Options),
-    /// Rewrite the live data of sparse objects to reclaim space.
+    /// Rewrite sparse objects, small objects and fragmented files.
     Compact(commands::compact::Options),
     /// Delete a volume and its objects.
     Destroy(commands::destroy::Options),

@@ -257,8 +257,8 @@ fn compaction_keeps_the_files_of_a_directory_together() {
     fs::create_dir(writer.join("b")).unwrap();
     let mut paths = ["/a/1", "/b/1", "/a/2", "/b/2"];
     without_bucket(&cluster, || {
-        for path in paths {
-            log(&writer.join(&path[1..]), &noise(9000, 1), usize::MAX);
+        for (seed, path) in (0..).zip(paths) {
+            log(&writer.join(&path[1..]), &noise(9000, seed), usize::MAX);
         }
         drop(writer);
     });

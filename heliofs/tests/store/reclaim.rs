@@ -1,5 +1,6 @@
 //! Space is given back and nothing else is: gc, compaction and fsck against real mounts and a bucket that one can look into.
 
+mod aging;
 mod pages;
 mod unmount;
 

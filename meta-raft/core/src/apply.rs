@@ -320,6 +320,7 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
         Op::Reap(op) => ops::reap::reap(txn, op),
         Op::ReapMany(op) => ops::reap::reap_many(txn, op),
         Op::CloneFiles(op) => ops::clone_files::clone_files(txn, op),
+        Op::ShareExtents(op) => ops::share_extents::share(txn, op),
         Op::EraseStep(op) => ops::erase::step(txn, op),
         Op::RemoveTree(op) => ops::remove_tree::begin(txn, op),
         Op::RemoveTreeStep(op) => ops::remove_tree::step(txn, op),

@@ -34,6 +34,7 @@ use crate::change::Corruption;
 use crate::digest::Sums;
 use crate::keys::{self, Tag};
 use crate::ops::charge::is_counted;
+use crate::ops::keep::Keepers;
 use crate::records::{
     CountersRecord, EraseRecord, HeadRecord, InodeRecord, MountRecord, OrphanRecord, QuotaRecord,
     QuotaWalkRecord, Record, RemoveTreeRecord, ReservationsRecord, RetentionRecord,
@@ -290,6 +291,7 @@ impl Records {
                 self.dismantled.insert(Ino(number(1)?));
             }
             Tag::Session if keys::is_retention(key) => drop(RetentionRecord::decode(key, value)?),
+            Tag::Session if keys::is_keepers(key) => drop(Keepers::decode(key, value)?),
             Tag::Session if crate::claims::is_key(key) => crate::claims::check(key, value)?,
             // `reserve::audit` checks these.
             Tag::Session if keys::number(key, 0).is_none() => {

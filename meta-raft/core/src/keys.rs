@@ -18,6 +18,7 @@
 //! | 0x1a | intent, ino | directory that a tree removal still has to empty |
 //! | 0x1b | | history of the limits; below feature version 15 also the reservations of all sessions |
 //! | 0x1b | 0 (one byte) | retention: what the backup and held dumps need |
+//! | 0x1b | 0 (two bytes) | the files that keep segments for copies in progress |
 //! | 0x1b | 0, 0 | charge of the volume's inline appends |
 //! | 0x1b | 0, ino | charge of a file's inline appends |
 //! | 0x1b | 0, ino, offset | charge of one inline append |
@@ -208,6 +209,19 @@ pub fn retention(volume: VolumeId) -> Bytes {
 /// Whether this is the key of a retention record.
 pub fn is_retention(key: &[u8]) -> bool {
     key.get(4..) == Some(&[Tag::Session as u8, 0])
+}
+
+/// Key of the list of files that keep segments. It follows the retention record.
+pub(crate) fn keepers(volume: VolumeId) -> Bytes {
+    let mut key = key(volume, Tag::Session, 2);
+    key.put_u16(0);
+    key.into()
+}
+
+/// Whether this is the key of a list of files that keep segments.
+#[doc(hidden)]
+pub fn is_keepers(key: &[u8]) -> bool {
+    key.get(4..) == Some(&[Tag::Session as u8, 0, 0])
 }
 
 /// The range of the index of inline appends. Like the reservations, it has the tag of sessions, so

@@ -344,7 +344,9 @@ impl<V: View> Txn<V> {
 
     /// Refuses (`READ_ONLY`) to change what belongs to a snapshot, unless the caller makes or removes snapshots, or is the system.
     pub(crate) fn changeable(&self, inode: &InodeRecord) -> Result<(), FsError> {
-        let may = self.caller.snapshot || self.session == SessionId::SYSTEM;
+        // Any command may add to a keeper, behind the back of one that has read it.
+        let may = self.caller.snapshot && !inode.has(v1::AttrFlag::KeepsSegments)
+            || self.session == SessionId::SYSTEM;
         match inode.is_snapshot() && !may {
             true => Err(FsError::ReadOnly),
             false => Ok(()),

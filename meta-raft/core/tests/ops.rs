@@ -18,6 +18,7 @@ mod terms;
 mod tmpfile;
 mod uploads;
 mod versions;
+mod views;
 
 use std::collections::BTreeMap;
 

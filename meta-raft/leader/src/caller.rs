@@ -122,7 +122,12 @@ fn refuse_with(body: &Body, is_admin: bool, is_read_only: bool) -> Option<FsErro
         Body::TakeDeletions(_) | Body::TakeCopies(_) => is_read_only.then_some(FsError::ReadOnly),
         Body::Maintain(ask) => match &ask.ask {
             Some(
-                Ask::TakeSparse(_) | Ask::FindInline(_) | Ask::ListInline(_) | Ask::ReadInline(_),
+                Ask::TakeSparse(_)
+                | Ask::PinView(_)
+                | Ask::ReadView(_)
+                | Ask::FindInline(_)
+                | Ask::ListInline(_)
+                | Ask::ReadInline(_),
             ) => is_read_only.then_some(FsError::ReadOnly),
             Some(
                 Ask::ListSegments(_)

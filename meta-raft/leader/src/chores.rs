@@ -3,12 +3,15 @@
 mod compaction;
 mod copies;
 mod segments;
+mod views;
 
 pub use compaction::CompactionLease;
 pub use copies::CopyLeases;
 use heliofs_proto::v1;
 pub(crate) use segments::LEASE as DELETION_LEASE;
 pub use segments::SegmentLeases;
+#[doc(hidden)]
+pub use views::Views;
 
 /// A request that the node answers: see [`crate::Node::serve`].
 #[derive(Debug)]

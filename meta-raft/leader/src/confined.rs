@@ -557,6 +557,7 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         Op::SegmentsAllocate(_) => Vec::new(),
         Op::Batch(_)
         | Op::InosReserve(_)
+        | Op::ShareExtents(_)
         | Op::Relocate(_)
         | Op::QuotaSet(_)
         | Op::QuotaRemove(_)

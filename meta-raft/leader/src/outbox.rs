@@ -394,7 +394,8 @@ fn maintained_weight(maintained: &v1::Maintained) -> usize {
         Some(Answer::Records(checked)) => checked.problems.iter().map(|it| it.len() + 8).sum(),
         Some(Answer::Quotas(page)) => page.quotas.len() * 48,
         Some(Answer::Stored(stored)) => stored.unstored.len() * 128,
-        None => 0,
+        Some(Answer::Viewed(viewed)) => prost::Message::encoded_len(viewed),
+        Some(Answer::Pinned(_)) | None => 0,
     }
 }
 

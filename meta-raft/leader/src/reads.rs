@@ -253,6 +253,7 @@ pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
             .files
             .iter()
             .for_each(|file| told.push(file.ino, content)),
+        Some(Op::ShareExtents(op)) => told.push(op.ino, content),
         Some(Op::Fallocate(op)) => told.push(op.ino, content),
         Some(Op::CopyRange(op)) => told.push(op.target, content),
         Some(
@@ -356,6 +357,7 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::Fallocate(_)
         | Op::CopyRange(_)
         | Op::CloneFiles(_)
+        | Op::ShareExtents(_)
         | Op::Relocate(_)
         | Op::QuotaSet(_)
         | Op::QuotaRemove(_)

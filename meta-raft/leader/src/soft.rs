@@ -162,6 +162,12 @@ pub struct Soft {
     pub deletions: SegmentLeases,
     /// Which session compacts.
     pub compaction: CompactionLease,
+    /// When a session last offered to delete objects.
+    #[doc(hidden)]
+    pub deleter_seen: Option<Instant>,
+    /// What copies are made from.
+    #[doc(hidden)]
+    pub views: crate::chores::Views,
     /// Which copy tasks are leased to whom.
     pub copies: CopyLeases,
     /// What streams are shown that read only what the region's own bucket has all of.
@@ -201,6 +207,8 @@ impl Soft {
             mirror: false,
             deletions: SegmentLeases::new(DELETION_LEASE),
             compaction: CompactionLease::default(),
+            deleter_seen: None,
+            views: Default::default(),
             copies: CopyLeases::default(),
             pin: None,
             moved: None,
@@ -333,6 +341,12 @@ impl Soft {
         self.resting |= self.grace.settle(session, now);
         self.claims.settle(session);
         self.end_grace(now)
+    }
+
+    /// For how long no session has offered to delete objects in this term.
+    #[doc(hidden)]
+    pub fn without_deleter(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.deleter_seen.unwrap_or(self.began()))
     }
 
     /// When this state was made.

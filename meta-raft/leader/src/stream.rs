@@ -474,6 +474,9 @@ fn weight(body: &Body) -> usize {
         Body::Find(ask) => 2 + (ask.extents_max as usize).min(4096) / 64,
         Body::ListKeys(ask) => 1 + (ask.keys_max as usize).min(4096) / 32,
         Body::ListXattr(_) | Body::GetXattr(_) | Body::TakeDeletions(_) | Body::TakeCopies(_) => 8,
+        Body::Maintain(v1::Maintain {
+            ask: Some(v1::maintain::Ask::ReadView(_)),
+        }) => 16,
         Body::Summary(_) | Body::Maintain(_) => 64,
         Body::Command(_)
         | Body::Lookup(_)

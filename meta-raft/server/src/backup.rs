@@ -191,8 +191,24 @@ impl Source {
         }
         let put = v1::BackupPut {
             volume: volume.0,
-            store: None,
             verification: Some(verification),
+            ..v1::BackupPut::default()
+        };
+        let proposed = self.node.proposer.propose_local(Op::BackupPut(put));
+        proposed.await.map(drop)
+    }
+
+    /// Records the time by which the backup expires, for the next leader.
+    #[doc(hidden)]
+    pub async fn record_clock(
+        &self,
+        volume: VolumeId,
+        clock: v1::RetentionClock,
+    ) -> Result<(), ProposeError> {
+        let put = v1::BackupPut {
+            volume: volume.0,
+            clock: Some(clock),
+            ..v1::BackupPut::default()
         };
         let proposed = self.node.proposer.propose_local(Op::BackupPut(put));
         proposed.await.map(drop)

@@ -155,6 +155,7 @@ pub(crate) fn grows(command: &v1::Command) -> bool {
                     | Op::SetXattr(_)
                     | Op::CopyRange(_)
                     | Op::CloneFiles(_)
+                    | Op::ShareExtents(_)
             )
         ),
     }

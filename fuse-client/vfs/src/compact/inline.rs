@@ -5,6 +5,8 @@
 
 mod fetch;
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -51,6 +53,25 @@ struct Load {
 }
 
 impl Load {
+    /// The frames, and the index of each run's. A snapshot or a clone has its own copy of inline
+    /// data, so equal runs share a frame.
+    fn frames(&self) -> (Vec<Vec<Bytes>>, Vec<usize>) {
+        let (mut frames, mut known) = (Vec::new(), HashMap::new());
+        let index_of = |run: &Run| {
+            let frame: Vec<Bytes> = run
+                .extents
+                .iter()
+                .map(|it| it.inline_bytes.clone())
+                .collect();
+            *known.entry(frame).or_insert_with_key(|frame| {
+                frames.push(frame.clone());
+                frames.len() - 1
+            })
+        };
+        let indexes = self.runs.iter().map(index_of).collect();
+        (frames, indexes)
+    }
+
     fn push(&mut self, page: u64, ino: u64, extent: v1::Extent) {
         let end = extent.offset + extent.length;
         match self.runs.last_mut() {
@@ -186,19 +207,15 @@ impl Compactor<'_> {
         if self.leased.is_some_and(|is_home| !is_home()) {
             return Err(CompactError::LeaseLost);
         }
-        let frame = |run: &Run| -> Vec<Bytes> {
-            let extents = run.extents.iter();
-            extents.map(|it| it.inline_bytes.clone()).collect()
-        };
-        let frames = load.runs.iter().map(frame).collect();
+        let (frames, indexes) = load.frames();
         let (segment, numbers) = self.store.build(id, frames).await?;
         let record = segment.record();
         let _upload = self.ids.optional_upload().ok_or(CompactError::LeaseLost)?;
         self.store.put(segment).await?;
         done.written_segments += 1;
         done.written_bytes += record.length;
-        let moves = load.runs.iter().zip(numbers).flat_map(|(run, frame)| {
-            let start = run.extents[0].offset;
+        let moves = load.runs.iter().zip(indexes).flat_map(|(run, index)| {
+            let (start, frame) = (run.extents[0].offset, numbers[index]);
             run.extents.iter().map(move |extent| v1::InlineMove {
                 ino: run.ino,
                 offset: extent.offset,
@@ -261,7 +278,8 @@ fn commands(moves: impl Iterator<Item = v1::InlineMove>) -> Vec<Vec<v1::InlineMo
         }
         extents += 1;
         match command.last_mut() {
-            Some(last) if last.to_frame == next.to_frame => {
+            // Only the first extent of a run begins its frame.
+            Some(last) if next.to_frame_offset > 0 => {
                 last.length += next.length;
                 last.seq = last.seq.max(next.seq);
             }
@@ -316,6 +334,23 @@ mod tests {
         }
         let ends: Vec<u64> = load.runs.iter().map(|run| run.end).collect();
         assert_eq!(ends, [20, 40, 60]);
+    }
+
+    #[test]
+    fn copies_share_a_frame_and_keep_their_own_moves() {
+        let mut load = Load::default();
+        for (ino, bytes) in [(1, "same"), (2, "else"), (3, "same")] {
+            let extent = v1::Extent {
+                length: 4,
+                inline_bytes: bytes.into(),
+                ..v1::Extent::default()
+            };
+            load.push(0, ino, extent);
+        }
+        let (frames, indexes) = load.frames();
+        assert_eq!((frames.len(), indexes), (2, vec![0, 1, 0]));
+        let twice = (0..4).map(|index| extent(0, index % 2));
+        assert_eq!(commands(twice)[0].len(), 2);
     }
 
     #[test]

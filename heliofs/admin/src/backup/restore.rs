@@ -14,6 +14,7 @@ use super::past::Past;
 use super::time::show_local;
 use super::{At, Origin, ReadOptions};
 use crate::progress::Progress;
+use crate::volume::clone::Cloned;
 use crate::volume::clone::cloner::{Cloner, Kind};
 use crate::volume::{guard, lookup, paths, serialize};
 
@@ -73,14 +74,12 @@ pub async fn restore(
             let copier = Copier::open(&past.target, target, segment_bytes, options).await?;
             let cloner = Cloner::new(&session, Kind::Restore(&copier), progress);
             let copied = copy(&cloner, &copier, path, to, past.time).await;
-            let (entries, bytes) = cloner.copied();
-            drop(cloner);
             copier.close().await;
-            copied.map(|()| Restored {
+            copied.map(|cloned| Restored {
                 path: Path::new("/").join(destination),
                 time: past.time,
-                entries,
-                bytes,
+                entries: cloned.entries,
+                bytes: cloned.bytes,
             })
         };
         let copied = copied.await;
@@ -110,7 +109,7 @@ async fn copy(
     path: &Path,
     to: Option<&Path>,
     time: i64,
-) -> Result<()> {
+) -> Result<Cloned> {
     if paths::walk(&copier.source, path).await?.is_none() {
         let (path, time) = (path.display(), show_local(time));
         return Err(Error::new(format!("/{path} did not exist at {time}"))
@@ -119,7 +118,7 @@ async fn copy(
     }
     let copied = match to {
         Some(to) => cloner.run(path, to).await,
-        None => cloner.run_with_parents(path).await,
+        None => cloner.run_with_parents(&copier.source, path).await,
     };
     copied.map_err(|error| match error.kind() {
         ErrorKind::QuotaExceeded | ErrorKind::StorageFull => error

@@ -122,6 +122,8 @@ pub struct Volume {
     pub inodes_max: u64,
     /// Objects that proxies have acknowledged and not uploaded.
     pub dirty_segments: u64,
+    /// Objects are due for deletion, and no client runs background jobs.
+    pub lacks_maintenance: bool,
     pub cipher: Option<String>,
     pub trash_days: u32,
     pub fence_store: Option<String>,

@@ -405,6 +405,7 @@ fn volume(
         bytes_max: info.capacity_bytes,
         inodes_max: info.inodes,
         dirty_segments: info.dirty_segments,
+        lacks_maintenance: info.lacks_maintenance,
         cipher: info.encrypt,
         trash_days: info.trash_days,
         fence_store: info.fence_store.as_deref().map(text::redact),

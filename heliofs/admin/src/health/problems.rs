@@ -94,6 +94,7 @@ pub fn find<X>(all: &Deployment<X>) -> Vec<Problem> {
                 limits(&mut list, region, volume);
                 backup(&mut list, region, volume);
                 slots(&mut list, region, volume);
+                maintenance(&mut list, region, volume);
             }
             if let Some(status) = &volume.replication {
                 if let Some(mirror) = all.mirror(region, volume) {
@@ -477,6 +478,23 @@ fn backup(list: &mut List, region: &Region, volume: &Volume) {
         list.add(Level::Critical, "backup-verification", title)
             .detail(text::sentence(error))
             .run("Verify it again", format!("backup verify {meta}"));
+    }
+}
+
+fn maintenance(list: &mut List, region: &Region, volume: &Volume) {
+    if volume.lacks_maintenance {
+        let (name, meta) = (&volume.name, region.meta_of(volume));
+        let title = format!(
+            "Nobody deletes the unused objects of {name} in {}",
+            region.name
+        );
+        list.add(Level::Notice, "maintenance", title)
+            .detail(
+                "No client runs background jobs, so the bucket keeps growing. Keep a writable mount \
+                 or gateway running without --no-bgjob, or run these commands regularly.",
+            )
+            .run("Compact", format!("compact {meta}"))
+            .run("Delete the objects", format!("gc {meta} --delete"));
     }
 }
 

@@ -48,6 +48,7 @@ pub fn user(command: &v1::Command) -> Option<u32> {
         | Op::Fallocate(_)
         | Op::CopyRange(_)
         | Op::CloneFiles(_)
+        | Op::ShareExtents(_)
         | Op::RemoveTree(_) => return caller(),
         _ => return None,
     };
@@ -264,6 +265,10 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
                 json!({ "parent": op.parent, "files": files }),
             )
         }
+        Op::ShareExtents(op) => (
+            "share-extents",
+            json!({ "inode": op.ino, "extents": op.extents.len() }),
+        ),
         Op::RestoreInline(op) => ("restore-inline", json!({ "extents": op.extents.len() })),
         Op::EraseStep(op) => ("erase-step", json!({ "inode": op.ino })),
         Op::RemoveTree(op) => (

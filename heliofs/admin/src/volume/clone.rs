@@ -1,10 +1,12 @@
 //! Copies a file or a tree within a volume by sharing its data: no object is read or written.
 //!
-//! The copy is put together below a hidden name and gets its own at the end: it appears whole or not at all. It is no snapshot: what is
-//! changed in the source meanwhile may be copied in its old or its new form, file by file.
+//! The copy is made from a pinned view of the records, so it shows its source at one moment. It is
+//! put together below a hidden name and gets its own at the end, so it appears whole or not at all.
 
-mod audit;
 pub(crate) mod cloner;
+pub(crate) mod source;
+mod target;
+mod tree;
 mod walk;
 
 use std::path::Path;
@@ -25,8 +27,8 @@ pub struct Cloned {
     pub entries: u64,
     /// The size of the files.
     pub bytes: u64,
-    /// Whether directories of the source changed before they had been copied. Files that were
-    /// created or removed during the copy may then be missing from it.
+    /// Whether directories of the source changed before they had been copied, so that the copy may
+    /// lack files. This can happen only below feature version 17.
     pub source_changed: bool,
 }
 
@@ -48,8 +50,7 @@ pub fn require_root() -> Result<()> {
 /// # Errors
 ///
 /// Fails unless the process runs as root, if `from` or the parent of `to` is missing, if `to`
-/// exists, and if a mount cannot flush data that was closed before this call. Fails with
-/// [`ErrorKind::Stale`] if the copy might lack a file that was in the source throughout.
+/// exists, and if a mount cannot flush data that was closed before this call.
 pub async fn clone(
     target: &Target,
     from: &Path,
@@ -71,22 +72,7 @@ pub async fn clone_in(
     to: &Path,
     progress: &dyn Progress,
 ) -> Result<Cloned> {
-    let cloner = Cloner::new(session, Kind::Clone, progress);
-    cloner.run(from, to).await?;
-    let (entries, bytes) = cloner.copied();
-    let source_changed = cloner.source_changed();
-    // This ends the progress bar.
-    drop(cloner);
-    // A failure would rule out trees that are in use, and remove the last copy of deleted files.
-    if source_changed {
-        progress.note(
-            "warning: the source changed during the copy, so files that were removed from it \
-             meanwhile may be missing",
-        );
-    }
-    Ok(Cloned {
-        entries,
-        bytes,
-        source_changed,
-    })
+    Cloner::new(session, Kind::Clone, progress)
+        .run(from, to)
+        .await
 }

@@ -1,6 +1,7 @@
-//! Copies what lives in sparse segments together, now and as fast as the bucket takes it. Mounts do the same
-//! in the background, slowly.
+//! Does all pending compaction, now and as fast as the bucket takes it. Mounts do the same in the
+//! background, slowly.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use blockstore::{KeyOpener, SegmentStore, StoreOptions};
@@ -9,7 +10,8 @@ use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::SegmentState;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
-use heliofs_vfs::compact::{self, Compacted, Compactor};
+use heliofs_vfs::compact::survey::Survey;
+use heliofs_vfs::compact::{Compacted, Compactor};
 use heliofs_vfs::write::segment_ids::SegmentIds;
 use serde::Serialize;
 
@@ -17,8 +19,9 @@ use crate::progress::{Progress, Unit};
 use crate::volume::shared::access::key_for;
 use crate::volume::{Lazy, lookup, segments};
 
-/// Segments whose extents are looked for together.
-const BATCH: usize = 512;
+/// One pass can leave work for the next, because moving a file's data makes segments sparse or
+/// small. Programs that keep writing would never let the passes end.
+const PASSES_MAX: usize = 5;
 
 /// Which segments [`compact()`] rewrites, and how fast.
 #[derive(Clone, Debug)]
@@ -45,9 +48,9 @@ impl Default for CompactOptions {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct CompactReport {
-    /// The number of sparse segments.
+    /// The number of segments that data was moved out of.
     pub segments: u64,
-    /// The live bytes that were moved out of them.
+    /// The bytes of files that were moved out of them. Shared ones count for each file.
     pub moved_bytes: u64,
     /// The number of new segments.
     pub written_segments: u64,
@@ -75,8 +78,8 @@ impl From<Compacted> for CompactReport {
     }
 }
 
-/// Moves the live data of sparse segments into new ones. The old objects are deleted after the
-/// deletion grace. The volume may be in use.
+/// Rewrites the live data of sparse segments, small segments and fragmented files. The old objects
+/// are deleted after the deletion grace. The volume may be in use.
 ///
 /// # Errors
 ///
@@ -130,38 +133,30 @@ async fn all(
     live_percent: u32,
     progress: &dyn Progress,
 ) -> Result<Compacted> {
-    // The survey also fixes the end. Otherwise the new segments could be compacted again and again.
-    let (mut count, mut last) = (0, 0);
-    let mut survey = segments::Live::after(compactor.session, 0);
-    while let Some(page) = survey.next_page().await? {
-        let sparse = compact::sparse(&page, live_percent);
-        count += sparse.len() as u64;
-        last = sparse.last().copied().unwrap_or(last);
-    }
-    let bar = progress.stage("compact", count, Unit::Items);
     let mut total = match compactor.session.settings().core_level >= CORE_LEVEL_FAST_PATHS {
         true => compactor.move_all_inline().await.map_err(Error::new)?,
         false => Compacted::default(),
     };
-    let mut live = segments::Live::after(compactor.session, 0);
-    let (mut sparse, mut has_more) = (Vec::<u64>::new(), count > 0);
-    while has_more || !sparse.is_empty() {
-        if has_more && sparse.len() < BATCH {
-            let page = live.next_page().await?.unwrap_or_default();
-            has_more = page.last().is_some_and(|segment| segment.id < last);
-            sparse.extend(compact::sparse(&page, live_percent).range(..=last));
-            continue;
+    for _ in 0..PASSES_MAX {
+        let unreadable = total.unreadable.iter().map(|(_, extent, _)| extent.segment);
+        let unreadable: BTreeSet<u64> = unreadable.collect();
+        let mut survey = Survey::new(compactor.segment_bytes, live_percent, unreadable);
+        let bar = progress.stage("compact", 0, Unit::Items);
+        let before = (total.moved_bytes, total.unreadable.len());
+        while !survey.has_ended() {
+            let examined = survey.examined();
+            if survey.has_batch() {
+                total.absorb(survey.compact(compactor).await.map_err(Error::new)?);
+            } else {
+                survey.search(compactor).await.map_err(Error::new)?;
+            }
+            bar.extend(survey.examined() - examined);
+            bar.advance(survey.examined() - examined);
         }
-        let batch: Vec<u64> = sparse.drain(..sparse.len().min(BATCH)).collect();
-        let done = compactor.compact(&batch).await.map_err(Error::new)?;
-        total.segments += done.segments;
-        total.moved_bytes += done.moved_bytes;
-        total.written_segments += done.written_segments;
-        total.written_bytes += done.written_bytes;
-        total.unreadable.extend(done.unreadable);
-        bar.advance(batch.len() as u64);
+        if (total.moved_bytes, total.unreadable.len()) == before {
+            break;
+        }
     }
-    drop(bar);
     // Deleted between listing and reading, since nothing refers to them any more: no damage.
     let mut unreadable = Vec::new();
     for found in std::mem::take(&mut total.unreadable) {

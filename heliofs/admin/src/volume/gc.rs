@@ -1,4 +1,5 @@
 //! Finds objects that nothing refers to and nothing ever will, and deletes them when asked to.
+//! It then also works off the deletion queue, as mounts do in the background.
 //!
 //! A listing proposes, the metadata decides, read so that no acknowledged change is missing: an object is a leak only if its id
 //! was given out, its session is over (or it was freed), nothing refers to it and it does not wait in the deletion queue. On any
@@ -18,13 +19,16 @@ use crate::volume::{lineage, lookup, segments};
 /// Objects that are judged together.
 const PAGE: usize = segments::PAGE as usize;
 
+/// Objects of the deletion queue that are leased at once.
+const EXPIRED: u32 = 512;
+
 /// Deletions in flight.
 const DELETES: usize = 16;
 
 /// What [`gc`] does with the leaks that it finds. By default it only reports them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GcOptions {
-    /// Deletes the leaked objects.
+    /// Deletes the leaked objects, and those in the deletion queue that are due.
     pub delete: bool,
     /// With `delete`, for a volume that was loaded from a dump: confirms that the dumped cluster
     /// will never serve it again. This needs an admin token.
@@ -57,6 +61,8 @@ pub struct GcReport {
     pub leaked_bytes: u64,
     /// How many leaks were deleted.
     pub deleted: u64,
+    /// How many objects of the deletion queue were deleted. The other numbers leave them out.
+    pub expired: u64,
     /// The number of foreign objects, including those that [`gc_summary`] does not name.
     pub foreign_total: u64,
     /// The number of unknown segments, including those that [`gc_summary`] does not name.
@@ -158,10 +164,49 @@ pub async fn gc_summary(
             return Err(takeover.rejection());
         }
     }
-    let session = target.session(true).await?;
-    let outcome = collect(&bucket, &volume, &session, authority, names_max, progress).await;
+    let session = target
+        .session(!options.delete || volume.mirror.is_some())
+        .await?;
+    let outcome = async {
+        let expired = match authority {
+            Some(authority) => {
+                delete_expired(&bucket, &volume, &session, authority, progress).await?
+            }
+            None => 0,
+        };
+        let found = collect(&bucket, &volume, &session, authority, names_max, progress).await?;
+        Ok(GcReport { expired, ..found })
+    };
+    let outcome = outcome.await;
     session.detach().await;
     outcome
+}
+
+/// Deletes what is due in the deletion queue, and returns the number of objects.
+async fn delete_expired(
+    bucket: &blockstore::Bucket,
+    volume: &Volume,
+    session: &meta_client::Session,
+    authority: Authority,
+    progress: &dyn Progress,
+) -> Result<u64> {
+    let (bar, mut deleted, mut done) = (progress.stage("delete", 0, Unit::Items), 0, Vec::new());
+    loop {
+        let (due, epoch) = session
+            .take_deletions(EXPIRED, &done, bucket.uuid())
+            .await?;
+        if due.is_empty() {
+            return Ok(deleted);
+        }
+        bar.extend(due.len() as u64);
+        let owned = guard::ownership(authority, volume, bucket)
+            .await?
+            .required()?;
+        bucket.check_epoch(epoch).await?;
+        deleted += delete_all(&owned, due.clone()).await?;
+        bar.advance(due.len() as u64);
+        done = due;
+    }
 }
 
 async fn collect(
@@ -205,7 +250,8 @@ async fn collect(
                 bucket
                     .check_epoch(volume.position.unwrap_or_default().epoch)
                     .await?;
-                found.deleted += delete_all(&owned, &leaks).await?;
+                found.deleted +=
+                    delete_all(&owned, leaks.iter().map(|(id, _)| *id).collect()).await?;
             }
         }
         bar.advance(1);
@@ -231,9 +277,9 @@ async fn leaks_among(
     Ok(leaks)
 }
 
-async fn delete_all(bucket: &Owned<'_>, leaks: &[(SegmentId, u64)]) -> Result<u64> {
-    let mut deletions = futures::stream::iter(leaks)
-        .map(|(id, _)| async move { (id, bucket.delete(&id.object_name()).await) })
+async fn delete_all(bucket: &Owned<'_>, ids: Vec<SegmentId>) -> Result<u64> {
+    let mut deletions = futures::stream::iter(ids)
+        .map(|id| async move { (id, bucket.delete(&id.object_name()).await) })
         .buffer_unordered(DELETES)
         // Without the box, the compiler cannot prove that the operation is `Send`.
         .boxed();
@@ -245,7 +291,7 @@ async fn delete_all(bucket: &Owned<'_>, leaks: &[(SegmentId, u64)]) -> Result<u6
                 id.object_name()
             ))
             .hint(format!(
-                "{deleted} leaked objects were deleted before this error; run the command again"
+                "{deleted} objects were deleted before this error; run the command again"
             ))
         })?;
         deleted += 1;

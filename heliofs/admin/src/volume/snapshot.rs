@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use self::layout::{DIRECTORY, SOURCE};
 use crate::progress::Progress;
+use crate::volume::clone::Cloned;
 use crate::volume::clone::cloner::{Cloner, Kind};
 use crate::volume::rmr::Removed;
 use crate::volume::{paths, serialize};
@@ -37,6 +38,8 @@ pub struct Created {
     pub entries: u64,
     /// The size of its files.
     pub bytes: u64,
+    /// As [`Cloned::source_changed`].
+    pub source_changed: bool,
 }
 
 /// A snapshot as [`list`] reports it.
@@ -102,8 +105,7 @@ fn name_of_now() -> String {
 /// # Errors
 ///
 /// Fails unless the process runs as root, if the name is invalid or taken, if `directory` is not a
-/// directory outside `/.snapshots`, and if a mount cannot flush data that was closed before. Fails
-/// with [`ErrorKind::Stale`] if the snapshot might lack a file that was in `directory` throughout.
+/// directory outside `/.snapshots`, and if a mount cannot flush data that was closed before.
 pub async fn create(
     target: &Target,
     directory: &Path,
@@ -116,12 +118,13 @@ pub async fn create(
     let session = target.session(false).await?;
     let outcome = make(&session, directory, &name, progress).await;
     session.detach().await;
-    let (entries, bytes) = outcome?;
+    let cloned = outcome?;
     Ok(Created {
         path: format!("/{DIRECTORY}/{name}"),
         name,
-        entries,
-        bytes,
+        entries: cloned.entries,
+        bytes: cloned.bytes,
+        source_changed: cloned.source_changed,
     })
 }
 
@@ -130,7 +133,7 @@ async fn make(
     inside: &Path,
     name: &str,
     progress: &dyn Progress,
-) -> Result<(u64, u64)> {
+) -> Result<Cloned> {
     if session.welcome().settings.unwrap_or_default().core_level < CORE_LEVEL_QUOTAS {
         return Err(Error::new("the volume's feature version does not support snapshots").hint(
             "once all metadata nodes and mirrors run this release, run `heliofs config META-URL --core-level 2`",
@@ -153,8 +156,7 @@ async fn make(
     let cloner = Cloner::new(session, Kind::Snapshot { source: shown }, progress);
     cloner
         .run(inside, &PathBuf::from(DIRECTORY).join(name))
-        .await?;
-    Ok(cloner.copied())
+        .await
 }
 
 /// Makes `/.snapshots` unless it exists.

@@ -1,4 +1,4 @@
-//! `heliofs compact`: rewrites sparse segments now, which mounts otherwise do slowly.
+//! `heliofs compact`: compacts a volume now, which mounts otherwise do slowly.
 
 use clap::Args;
 use heliofs_admin::volume::compact::{self, CompactOptions};
@@ -46,10 +46,10 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         print_result(&done)?;
     } else {
         output::line(format_args!(
-            "moved {} out of {} sparse segments into {} new ones; the old objects are deleted after the deletion grace",
-            show_size(done.moved_bytes),
+            "moved data out of {} segments into {} new ones with {}; the old objects are deleted after the deletion grace",
             done.segments,
-            done.written_segments
+            done.written_segments,
+            show_size(done.written_bytes)
         ))?;
     }
     match done.first_unreadable {

@@ -22,7 +22,8 @@ pub(crate) struct Options {
     url: String,
     /// The volume's name.
     name: Option<String>,
-    /// Delete the leaked objects. Without this flag they are only listed.
+    /// Delete the leaked objects, and the unreferenced ones whose retention has ended. Without this
+    /// flag, leaks are only listed.
     #[arg(long)]
     delete: bool,
     /// For a volume loaded from a dump: confirm that the dumped cluster will never serve it again.
@@ -47,6 +48,12 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         "{} objects: {} live, {} that mounts may still commit, {} in the deletion queue",
         found.objects, found.live, found.open, found.deleting
     ))?;
+    if found.expired > 0 {
+        let expired = found.expired;
+        output::line(format_args!(
+            "deleted {expired} objects whose retention had ended"
+        ))?;
+    }
     for name in found.unknown.iter().chain(&found.foreign).take(SHOWN) {
         output::line(format_args!("left alone: {name}"))?;
     }

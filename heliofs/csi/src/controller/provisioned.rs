@@ -301,7 +301,7 @@ async fn fill(
     if cloned.as_ref().is_ok_and(|it| it.source_changed) {
         tracing::warn!(
             volume = %id,
-            "the source changed during the copy, so files that were removed from it meanwhile may be missing"
+            "the source changed during the copy, so files that were moved or removed may be missing; finish the upgrade of the metadata nodes and mirrors"
         );
     }
     cloned.map(drop).map_err(|error| match error.kind() {

@@ -1,21 +1,19 @@
 //! What a clone costs, and what becomes of it when its source changes between two pages of a listing.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
 use heliofs_admin::progress::{Progress, Stage, Unit};
 use heliofs_admin::volume::clone::{Cloned, clone_in};
-use heliofs_admin::volume::snapshot;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, command::Op};
-use heliofs_sdk::internal::Target;
 use meta_client::{Session, SessionOptions, Token};
 use tokio::runtime::Runtime;
 
-use crate::support::{Cluster, need_root};
+use crate::support::Cluster;
 
 /// More than one page.
 const ENTRIES: u64 = 1100;
@@ -24,6 +22,8 @@ const ENTRIES: u64 = 1100;
 struct Tree {
     session: Session,
     runtime: Runtime,
+    cluster: Mutex<Cluster>,
+    notes: Mutex<Vec<String>>,
 }
 
 fn create(parent: u64, name: &str, kind: FileKind) -> Op {
@@ -55,8 +55,12 @@ fn rename(parent: u64, name: &str, new_parent: u64, new_name: &str) -> Op {
 }
 
 impl Tree {
-    fn start() -> (Cluster, Arc<Self>) {
-        let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    fn start() -> Arc<Self> {
+        Self::with(1, &[])
+    }
+
+    fn with(nodes: usize, node_flags: &[&str]) -> Arc<Self> {
+        let cluster = Cluster::with_dirs(nodes, |_, _| None, node_flags);
         cluster.format_file("trees", &["--trash-days", "0"]);
         let runtime = Runtime::new().unwrap();
         let options = SessionOptions {
@@ -66,7 +70,12 @@ impl Tree {
         let token = Token::from_file(&cluster.token_file).unwrap();
         let nodes = meta_client::Cluster::from_url(&cluster.url().parse().unwrap(), token);
         let session = runtime.block_on(Session::attach(nodes, options)).unwrap();
-        let tree = Self { session, runtime };
+        let tree = Self {
+            session,
+            runtime,
+            cluster: Mutex::new(cluster),
+            notes: Mutex::default(),
+        };
         tree.run(create(1, "source", FileKind::Directory));
         tree.run(create(tree.ino("source"), "large", FileKind::Directory));
         let large = tree.ino("source/large");
@@ -78,7 +87,7 @@ impl Tree {
                 .iter()
                 .all(Result::is_ok)
         );
-        (cluster, Arc::new(tree))
+        Arc::new(tree)
     }
 
     fn run(&self, op: Op) {
@@ -98,6 +107,22 @@ impl Tree {
     fn entries(&self, directory: u64) -> u64 {
         let listing = self.session.read_dir(Ino(directory), 0, 4096, false);
         self.runtime.block_on(listing).unwrap().0.entries.len() as u64
+    }
+
+    /// The path and mode of everything below `directory`, in order.
+    fn listing(&self, directory: u64) -> Vec<(String, u32)> {
+        let listing = self.session.read_dir(Ino(directory), 0, 4096, true);
+        let mut all = Vec::new();
+        for entry in self.runtime.block_on(listing).unwrap().0.entries {
+            let name = String::from_utf8(entry.name.to_vec()).unwrap();
+            if entry.kind() == FileKind::Directory {
+                let below = self.listing(entry.ino).into_iter();
+                all.extend(below.map(|(path, mode)| (format!("{name}/{path}"), mode)));
+            }
+            all.push((name, entry.attr.unwrap().mode));
+        }
+        all.sort();
+        all
     }
 
     fn commands(&self) -> u64 {
@@ -135,7 +160,9 @@ impl Progress for Hook {
         Box::new(self.clone())
     }
 
-    fn note(&self, _: &str) {}
+    fn note(&self, text: &str) {
+        self.tree.notes.lock().unwrap().push(text.to_owned());
+    }
 }
 
 impl Stage for Hook {
@@ -153,7 +180,7 @@ impl Stage for Hook {
 
 #[test]
 fn a_tree_is_cloned_and_freed_with_far_fewer_commands_than_files() {
-    let (_cluster, tree) = Tree::start();
+    let tree = Tree::start();
     let before = tree.commands();
     assert!(!tree.clone_during(|_| {}).unwrap().source_changed);
     assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
@@ -172,97 +199,70 @@ fn a_tree_is_cloned_and_freed_with_far_fewer_commands_than_files() {
     assert!(commands < ENTRIES / 10, "{commands}");
 }
 
-#[test]
-fn a_name_that_is_created_again_is_copied_once() {
-    let (_cluster, tree) = Tree::start();
-    let change = |tree: &Tree| {
+/// Changes of the source, which has `large/last` on its second page.
+const CHANGES: [fn(&Tree); 7] = [
+    |tree| {
         let large = tree.ino("source/large");
         tree.run(remove(large, "0"));
-        tree.run(create(large, "0", FileKind::Fifo));
-    };
-    tree.clone_during(change).unwrap();
-    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
-}
-
-#[test]
-fn a_clone_reports_a_file_that_was_removed_before_it_was_listed() {
-    let (_cluster, tree) = Tree::start();
-    tree.run(create(tree.ino("source/large"), "last", FileKind::Fifo));
-    let cloned = tree.clone_during(|tree| tree.run(remove(tree.ino("source/large"), "last")));
-    assert!(cloned.unwrap().source_changed);
-    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
-}
-
-#[test]
-fn a_clone_has_a_file_that_moves_to_a_place_that_was_already_listed() {
-    let (_cluster, tree) = Tree::start();
-    let (source, large) = (tree.ino("source"), tree.ino("source/large"));
-    let has = |path: &'static str, change: fn(&Tree)| {
-        tree.run(create(large, "last", FileKind::Fifo));
-        assert!(tree.clone_during(change).unwrap().source_changed);
-        tree.ino(path);
-        tree.run(remove(1, "copy"));
-        tree.run(remove(source, "new"));
-    };
-    has("copy/new", |tree| {
+        tree.run(create(large, "0", FileKind::Directory));
+    },
+    |tree| tree.run(remove(tree.ino("source/large"), "last")),
+    |tree| {
         let large = tree.ino("source/large");
-        tree.run(rename(large, "last", tree.ino("source"), "new"));
-    });
-    has("copy/new/last", |tree| {
+        tree.run(rename(large, "last", tree.ino("source"), "moved"));
+    },
+    |tree| {
         let large = tree.ino("source/large");
-        tree.run(create(tree.ino("source"), "new", FileKind::Directory));
-        tree.run(rename(large, "last", tree.ino("source/new"), "last"));
-    });
-    // The file is copied, but then discarded with its former directory.
-    has("copy/new", |tree| {
+        tree.run(rename(large, "1", large, "rotated"));
+        tree.run(rename(large, "last", large, "1"));
+    },
+    |tree| {
+        tree.run(Op::SetAttr(v1::SetAttr {
+            ino: tree.ino("source/large/last"),
+            mode: Some(0o600),
+            ..v1::SetAttr::default()
+        }));
+        tree.run(remove(tree.ino("source/large"), "last"));
+    },
+    |tree| {
         let source = tree.ino("source");
-        tree.run(rename(tree.ino("source/large"), "0", source, "new"));
-        tree.run(remove(source, "large"));
-    });
+        tree.run(rename(source, "large", source, "former"));
+        tree.run(create(source, "large", FileKind::Directory));
+    },
+    |tree| tree.run(remove(1, "source")),
+];
+
+#[test]
+fn a_clone_shows_its_source_as_it_was_whatever_happens_meanwhile() {
+    let tree = Tree::start();
+    for (number, change) in CHANGES.into_iter().enumerate() {
+        let source = tree.ino("source");
+        if number == CHANGES.len() - 1 {
+            tree.run(rename(source, "former", source, "large"));
+        } else {
+            tree.run(create(tree.ino("source/large"), "last", FileKind::File));
+        }
+        let before = tree.listing(source);
+        assert!(!tree.clone_during(change).unwrap().source_changed);
+        assert!(tree.listing(tree.ino("copy")) == before, "change {number}");
+        tree.run(remove(1, "copy"));
+        if number == 0 {
+            tree.run(remove(tree.ino("source/large"), "last"));
+        }
+    }
+    assert_eq!(*tree.notes.lock().unwrap(), [""; 0]);
 }
 
 #[test]
-#[ignore = "needs root"]
-fn a_snapshot_has_a_file_that_moves_to_a_place_that_was_already_listed() {
-    need_root();
-    let (cluster, tree) = Tree::start();
-    tree.run(create(tree.ino("source/large"), "last", FileKind::File));
-    let hook = Hook {
-        tree: Arc::clone(&tree),
-        change: |tree| {
-            let large = tree.ino("source/large");
-            tree.run(create(tree.ino("source"), "new", FileKind::Directory));
-            tree.run(rename(large, "last", tree.ino("source/new"), "last"));
-        },
-        has_run: Arc::default(),
-    };
-    let target = Target {
-        cluster: tree.session.cluster(),
-        url: cluster.url().parse().unwrap(),
-        volume: "trees".to_owned(),
-    };
-    let taken = snapshot::create(&target, Path::new("source"), Some("kept"), &hook);
-    tree.runtime.block_on(taken).unwrap();
-    tree.ino(".snapshots/kept/new/last");
-    assert_eq!(tree.entries(tree.ino(".snapshots/kept/large")), ENTRIES);
-}
-
-#[test]
-fn a_clone_has_a_file_that_never_stops_moving_or_fails_and_leaves_nothing() {
-    let (_cluster, tree) = Tree::start();
+fn a_clone_has_a_file_that_never_stops_moving_exactly_once() {
+    let tree = Tree::start();
     let (source, large) = (tree.ino("source"), tree.ino("source/large"));
     tree.run(create(large, "restless", FileKind::Fifo));
     let (tree, stop) = (&tree, &AtomicBool::new(false));
-    let check = move || match tree.clone_during(|_| {}) {
-        Ok(_) => {
-            let entries = tree.entries(tree.ino("copy")) + tree.entries(tree.ino("copy/large"));
-            assert!(entries >= ENTRIES + 2, "{entries}");
-            tree.run(remove(1, "copy"));
-        }
-        Err(error) => {
-            assert!(error.message().starts_with("cannot verify"), "{error}");
-            assert_eq!(tree.entries(1), 1);
-        }
+    let check = move || {
+        tree.clone_during(|_| {}).unwrap();
+        assert_eq!(tree.listing(tree.ino("copy")).len() as u64, ENTRIES + 2);
+        tree.run(remove(1, "copy"));
     };
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -278,77 +278,40 @@ fn a_clone_has_a_file_that_never_stops_moving_or_fails_and_leaves_nothing() {
 }
 
 #[test]
-fn a_clone_has_both_files_that_had_one_name_in_turn() {
-    let (_cluster, tree) = Tree::start();
-    tree.run(create(tree.ino("source/large"), "last", FileKind::Fifo));
+fn a_clone_begins_again_at_a_new_leader_with_space_for_only_one_copy() {
+    let tree = Tree::with(3, &[]);
+    let cluster = tree.cluster.lock().unwrap();
+    let (url, inodes) = (cluster.volume_url("trees"), (2 * ENTRIES + 20).to_string());
+    cluster
+        .run(&["config", &url, "--inodes", &inodes])
+        .success();
+    drop(cluster);
     let change = |tree: &Tree| {
-        let large = tree.ino("source/large");
-        tree.run(rename(large, "0", large, "rotated"));
-        tree.run(rename(large, "last", large, "0"));
+        tree.run(create(tree.ino("source"), "new", FileKind::Fifo));
+        let mut cluster = tree.cluster.lock().unwrap();
+        let leader = cluster.leader();
+        cluster.kill_node(leader);
     };
-    tree.clone_during(change).unwrap();
-    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES + 1);
+    assert_eq!(tree.clone_during(change).unwrap().entries, ENTRIES + 3);
+    assert!(tree.listing(tree.ino("copy")) == tree.listing(tree.ino("source")));
+    assert_eq!(tree.entries(1), 2);
+    assert!(tree.notes.lock().unwrap()[0].contains("begins again"));
 }
 
 #[test]
-fn a_clone_succeeds_while_programs_keep_publishing_in_several_directories() {
-    let (_cluster, tree) = Tree::start();
-    let directories = ["source/a", "source/b", "source/c", "source/d"].map(|path| {
-        let name = path.trim_start_matches("source/");
-        tree.run(create(tree.ino("source"), name, FileKind::Directory));
-        tree.ino(path)
-    });
-    let (tree, stop) = (&tree, &AtomicBool::new(false));
-    let cloned = std::thread::scope(|scope| {
-        for directory in directories {
-            scope.spawn(move || {
-                while !stop.load(Ordering::Relaxed) {
-                    tree.run(create(directory, "part", FileKind::Fifo));
-                    tree.run(rename(directory, "part", directory, "published"));
-                    let name = format!("from-{directory}");
-                    tree.run(create(directory, "part", FileKind::Fifo));
-                    tree.run(rename(directory, "part", directories[0], &name));
-                }
-            });
-        }
-        let cloned = scope.spawn(move || tree.clone_during(|_| {})).join();
-        stop.store(true, Ordering::Relaxed);
-        cloned
-    });
-    cloned.unwrap().unwrap();
-    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
-}
+fn a_cluster_that_is_being_upgraded_clones_with_a_warning() {
+    let tree = Tree::with(1, &["--pretend-core-level", "15"]);
+    let last_note = || tree.notes.lock().unwrap().pop().unwrap();
+    tree.run(create(tree.ino("source/large"), "last", FileKind::File));
+    assert!(!tree.clone_during(|_| {}).unwrap().source_changed);
+    assert!(tree.listing(tree.ino("copy")) == tree.listing(tree.ino("source")));
+    assert!(last_note().contains("only if nobody wrote"));
+    tree.run(remove(1, "copy"));
 
-#[test]
-fn new_files_and_moves_of_copied_files_do_not_fail_a_clone() {
-    let (_cluster, tree) = Tree::start();
-    let change = |tree: &Tree| {
-        tree.run(create(tree.ino("source"), "new", FileKind::Directory));
-        let new = tree.ino("source/new");
-        tree.run(create(new, "file", FileKind::Fifo));
-        tree.run(rename(tree.ino("source/large"), "0", new, "moved"));
-    };
-    tree.clone_during(change).unwrap();
-    assert_eq!(tree.entries(tree.ino("copy/large")), ENTRIES);
-}
+    assert!(tree.clone_during(CHANGES[2]).unwrap().source_changed);
+    assert!(last_note().contains("may be missing"));
+    tree.run(remove(1, "copy"));
 
-#[test]
-fn a_subdirectory_that_is_replaced_is_not_copied_in_part() {
-    let (_cluster, tree) = Tree::start();
-    let change = |tree: &Tree| {
-        let source = tree.ino("source");
-        tree.run(remove(source, "large"));
-        tree.run(create(source, "large", FileKind::Directory));
-        tree.run(create(tree.ino("source/large"), "new", FileKind::Fifo));
-    };
-    tree.clone_during(change).unwrap();
-    assert_eq!(tree.entries(tree.ino("copy/large")), 1);
-    tree.ino("copy/large/new");
-}
-
-#[test]
-fn a_clone_of_a_removed_source_fails_and_leaves_nothing() {
-    let (_cluster, tree) = Tree::start();
     let cloned = tree.clone_during(|tree| tree.run(remove(1, "source")));
     assert_eq!(cloned.unwrap_err().kind(), heliofs_sdk::ErrorKind::Stale);
     assert_eq!(tree.entries(1), 0);

@@ -16,10 +16,10 @@ use crate::support::{Cluster, wait_for};
 
 const VOLUME: &str = "paged";
 
-/// A page has 4,096 segments, and more than that remain after the compaction.
+/// A page has 4,096 segments.
 const SEGMENTS: usize = 4900;
 
-/// Both pages have sparse segments, and together more than `compact` takes at once.
+/// Both pages have sparse segments.
 const SPARSE_EVERY: usize = 7;
 
 async fn run(session: &Session, op: Op) -> v1::Reply {
@@ -108,17 +108,11 @@ fn gc_compact_and_fsck_see_each_segment_of_several_pages_once() {
     });
 
     let url = cluster.volume_url(VOLUME);
-    let compacted = cluster.run(&["compact", &url, "--json"]).success().json();
-    let sparse = SEGMENTS / SPARSE_EVERY;
-    assert_eq!(compacted["segments"], sparse, "{compacted}");
-    let written = compacted["written_segments"].as_u64().unwrap() as usize;
-
     let collected = wait_for("the end of the session", Duration::from_secs(60), || {
         let ran = cluster.run(&["gc", &url, "--delete", "--json"]).success();
         leaks.iter().all(|it| !it.exists()).then(|| ran.json())
     });
-    assert_eq!(collected["live"], SEGMENTS - sparse + written);
-    assert_eq!(collected["deleting"], sparse);
+    assert_eq!(collected["live"], SEGMENTS);
     assert!(ids.iter().all(|id| object_path(&bucket, *id).exists()));
 
     fs::remove_file(object_path(&bucket, ids[SEGMENTS - 2])).unwrap();
@@ -136,4 +130,12 @@ fn gc_compact_and_fsck_see_each_segment_of_several_pages_once() {
     let damages = report["damages"].as_array().unwrap();
     assert_eq!(damages.len(), 3, "{report}");
     assert!(damages.iter().all(|it| it["files"][0] == "/file"));
+
+    // The missing object and the extent beyond its frame stay, and are reported once.
+    let ran = cluster.run(&["compact", &url, "--json"]);
+    assert_eq!(ran.code, 1, "{}", ran.err);
+    assert_eq!(ran.json()["unreadable_extents"], 2);
+    let collected = cluster.run(&["gc", &url, "--json"]).success().json();
+    assert!(collected["live"].as_u64().unwrap() < 8, "{collected}");
+    assert!(collected["deleting"].as_u64().unwrap() >= SEGMENTS as u64 - 2);
 }

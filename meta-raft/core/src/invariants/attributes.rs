@@ -22,9 +22,10 @@ pub(super) fn check(records: &Records, found: &mut Found) {
             format!("the symlink target of {ino} is missing, unexpected or too long")
         });
 
-        // Only a regular file without a name may be linkable.
+        // Only a regular file without a name may have these.
+        let unnamed = AttrFlag::Linkable as u32 | AttrFlag::KeepsSegments as u32;
         let mut flags = match (inode.kind, inode.nlink) {
-            (FileKind::File, 0) => inode.attr_flags() & AttrFlag::Linkable as u32,
+            (FileKind::File, 0) => inode.attr_flags() & unnamed,
             _ => 0,
         };
         let (mut count, mut bytes) = (0, 0);

@@ -220,6 +220,7 @@ pub(crate) fn settle<V: View>(
                     | Op::Commit(_)
                     | Op::CopyRange(_)
                     | Op::CloneFiles(_)
+                    | Op::ShareExtents(_)
                     | Op::SetAttr(_)
                     | Op::SetXattr(_)
                     | Op::Rename(_)

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::CORE_LEVEL_VIEWS;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::erase::offset_of;
@@ -48,8 +49,11 @@ pub(crate) fn clone_files<V: View>(txn: &mut Txn<V>, op: &v1::CloneFiles) -> OpR
     let (mut reply, mut balance) = (v1::Reply::default(), Balance::growing());
     let (mut records, mut bytes) = (0, 0);
     let (mut last_owner, mut with_inline) = (None, None);
+    let since = op
+        .unchanged_since
+        .filter(|_| txn.core_level >= CORE_LEVEL_VIEWS);
     for file in op.files.iter().take(INODES_PER_COMMAND) {
-        let original = match read(txn, parent, file) {
+        let original = match read(txn, parent, file, since) {
             Ok(original) => original,
             Err(OpError::Refused(error)) => {
                 reply.files.push(outcome(error));
@@ -99,15 +103,29 @@ fn outcome(error: FsError) -> v1::CommittedFile {
 }
 
 /// Reads at most one extent and one extended attribute more than can be copied.
-fn read<V: View>(txn: &mut Txn<V>, parent: Ino, file: &v1::ClonedFile) -> OpResult<Original> {
+fn read<V: View>(
+    txn: &mut Txn<V>,
+    parent: Ino,
+    file: &v1::ClonedFile,
+    unchanged_since: Option<u64>,
+) -> OpResult<Original> {
     dir::check_name(&file.name)?;
     trash::protect(txn, parent, &file.name)?;
     if txn.entry(parent, &file.name)?.is_some() {
         return Err(FsError::Exists.into());
     }
     let ino = Ino(file.source);
-    // This also makes the command wait for another session's delegation of the file.
-    let inode = txn.inode(ino)?;
+    let inode = match unchanged_since {
+        // This also makes the command wait for another session's delegation of the file.
+        None => txn.inode(ino)?,
+        Some(seq) => {
+            let inode: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, ino))?;
+            let is_unchanged = |it: &InodeRecord| {
+                it.data_seq.max(it.version.0.seq).max(it.attr_version.0.seq) <= seq
+            };
+            inode.filter(is_unchanged).ok_or(FsError::Changed)?
+        }
+    };
     match inode.nlink {
         _ if inode.is_directory() => return Err(FsError::IsDirectory.into()),
         // The reaper may have removed a part of it.

@@ -118,7 +118,7 @@ pub(super) fn in_batch<V: View>(
     Ok(v1::Reply::default())
 }
 
-fn is_charged(extents: &[(u64, ExtentRecord)]) -> bool {
+pub(super) fn is_charged(extents: &[(u64, ExtentRecord)]) -> bool {
     extents.iter().any(|(at, it)| inline::charge(*at, it) > 0)
 }
 
@@ -208,9 +208,26 @@ fn check<V: View>(
     if file.size_min > FILE_BYTES_MAX {
         return Err(FsError::FileTooLarge.into());
     }
-    let (mut free_from, mut fenced) = (0, false);
-    let mut records = Vec::with_capacity(file.extents.len());
-    for extent in &file.extents {
+    let records = parse(txn, &file.extents)?;
+    if overwrites_unseen(txn, file, &inode) {
+        return Err(FsError::Changed.into());
+    }
+    // Last: whoever is told so uploads again, which helps only if all else is in order.
+    if segments_of(&records).any(|id| !named.admits(id)) {
+        return Err(FsError::SegmentFenced.into());
+    }
+    Ok((inode, records))
+}
+
+/// The records for the extents of a command, by offset. Rejected with `INVALID` if they overlap or
+/// make no sense.
+pub(super) fn parse<V: View>(
+    txn: &Txn<V>,
+    extents: &[v1::Extent],
+) -> OpResult<Vec<(u64, ExtentRecord)>> {
+    let mut free_from = 0;
+    let mut records = Vec::with_capacity(extents.len());
+    for extent in extents {
         let end = extent.offset.checked_add(extent.length);
         let end = end.filter(|end| *end <= FILE_BYTES_MAX);
         let end = end.ok_or(FsError::Invalid)?;
@@ -234,7 +251,6 @@ fn check<V: View>(
             if inline_bytes > 0 || frame_end.is_none_or(|end| end > FRAME_BYTES_MAX) {
                 return Err(FsError::Invalid.into());
             }
-            fenced |= !named.admits(SegmentId(extent.segment));
             ExtentData::Segment {
                 segment: SegmentId(extent.segment),
                 frame: extent.frame,
@@ -248,14 +264,14 @@ fn check<V: View>(
         };
         records.push((extent.offset, record));
     }
-    if overwrites_unseen(txn, file, &inode) {
-        return Err(FsError::Changed.into());
-    }
-    // Last: whoever is told so uploads again, which helps only if all else is in order.
-    if fenced {
-        return Err(FsError::SegmentFenced.into());
-    }
-    Ok((inode, records))
+    Ok(records)
+}
+
+pub(super) fn segments_of(extents: &[(u64, ExtentRecord)]) -> impl Iterator<Item = SegmentId> {
+    extents.iter().filter_map(|(_, extent)| match extent.data {
+        ExtentData::Segment { segment, .. } => Some(segment),
+        ExtentData::Inline(_) => None,
+    })
 }
 
 /// Whether the commit was made for another content, and not only its own mount has changed that since.

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::SYMLINK_BYTES_MAX;
+use heliofs_proto::limits::{CORE_LEVEL_VIEWS, SYMLINK_BYTES_MAX};
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::posix_acl::{self, Acl};
 use super::reserve::{self, Resource};
-use super::{dir, hold, privileges, session, trash, xattr};
+use super::{dir, hold, keep, privileges, session, trash, xattr};
 use crate::keys;
 use crate::limits::{
     CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_FAST_PATHS, CORE_LEVEL_MOUNTS,
@@ -49,12 +49,13 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         };
     }
     trash::protect(txn, parent, &op.name)?;
+    let is_keeper = op.keeps_segments && txn.core_level >= CORE_LEVEL_VIEWS;
     let reserved = reserve::draw_inode(txn, op, &dir)?;
     let ino = match op.ino {
         wanted if wanted != 0 && txn.settings()?.core_level >= CORE_LEVEL_BATCHES => {
             reserved_ino(txn, Ino(wanted), reserved > 0)?
         }
-        _ => new_ino(txn, false)?,
+        _ => new_ino(txn, is_keeper)?,
     };
     let mut inode = InodeRecord {
         kind,
@@ -105,6 +106,9 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     }
     if kind != FileKind::Symlink {
         inherit_acl(txn, (parent, &dir), ino, &mut inode, op.umask)?;
+    }
+    if is_keeper {
+        keep::begin(txn, op, ino, &mut inode)?;
     }
     if unnamed {
         dir::orphan(txn, ino, &mut inode)?;
@@ -243,7 +247,7 @@ fn reserved_ino<V: View>(txn: &mut Txn<V>, ino: Ino, is_exempt: bool) -> OpResul
     Ok(ino)
 }
 
-/// `is_exempt`: the inode is reserved or is the trash's, so the volume's limit does not apply.
+/// `is_exempt`: the inode is reserved, a keeper or the trash's, so the volume's limit does not apply.
 fn count_inode<V: View>(txn: &mut Txn<V>, is_exempt: bool) -> OpResult<()> {
     let inodes_max = txn.settings()?.inodes_max;
     let inodes_max = txn.charges.limit(inodes_max);

@@ -7,6 +7,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::erase::offset_of;
+use super::keep;
 use super::segments::Balance;
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
@@ -101,6 +102,9 @@ fn free<V: View>(
     let volume = txn.volume;
     // Earlier feature versions also look for records that the inode does not account for.
     let looks_for_all = txn.core_level < CORE_LEVEL_SMALL_DATA;
+    if inode.has(AttrFlag::KeepsSegments) {
+        keep::end(txn, ino)?;
+    }
     let mut done = true;
     for (tag, has_any) in [
         (Tag::Extent, inode.allocated > 0),

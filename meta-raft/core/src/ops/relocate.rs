@@ -2,8 +2,10 @@
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, SegmentId};
-use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, FILE_BYTES_MAX, FRAME_BYTES_MAX};
-use heliofs_proto::v1::{self, FileKind};
+use heliofs_proto::limits::{
+    COMMIT_EXTENTS_MAX, CORE_LEVEL_VIEWS, FILE_BYTES_MAX, FRAME_BYTES_MAX,
+};
+use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::commit::Named;
 use super::segments::Balance;
@@ -73,7 +75,7 @@ fn follow<V: View>(
     let Some(mut inode) = txn.get::<InodeRecord>(&keys::inode(txn.volume, ino))? else {
         return Ok(0);
     };
-    if inode.kind != FileKind::File {
+    if inode.kind != FileKind::File || inode.has(AttrFlag::KeepsSegments) {
         return Ok(0);
     }
     let page = extents::live_extents(
@@ -108,7 +110,13 @@ fn follow<V: View>(
                 frame_offset: each.to_frame_offset + (from - each.offset) as u32,
             },
         };
-        extents::put(txn, ino, &mut inode, from, &target, balance)?;
+        if let Some((at, joined)) = joined_to_left(txn, ino, &inode, from, &target)? {
+            extents::put(txn, ino, &mut inode, at, &joined, balance)?;
+            balance.remove(ino, &mut inode, start, &extent)?;
+            txn.remove(keys::extent(txn.volume, ino, start))?;
+        } else {
+            extents::put(txn, ino, &mut inode, from, &target, balance)?;
+        }
         if to < end {
             let right = extent.part(to - start, end - to);
             extents::put(txn, ino, &mut inode, to, &right, balance)?;
@@ -120,6 +128,28 @@ fn follow<V: View>(
         txn.put_inode(ino, &inode)?;
     }
     Ok(moved)
+}
+
+/// The extent before `offset` together with `right`, if that continues it in the same frame.
+fn joined_to_left<V: View>(
+    txn: &Txn<V>,
+    ino: Ino,
+    inode: &InodeRecord,
+    offset: u64,
+    right: &ExtentRecord,
+) -> OpResult<Option<(u64, ExtentRecord)>> {
+    if txn.core_level < CORE_LEVEL_VIEWS || offset == 0 {
+        return Ok(None);
+    }
+    let before = extents::live_extents(txn.view(), txn.volume, ino, inode, offset - 1, 1, 1)?;
+    let left = before.extents.first();
+    let left = left.filter(|(at, left)| at + left.length == offset);
+    Ok(left.and_then(|(at, left)| {
+        // An extent that is older than an erased range which it overlaps counts as dead.
+        let seq = left.seq.max(right.seq);
+        let joined = extents::joined(left, right)?;
+        Some((*at, ExtentRecord { seq, ..joined }))
+    }))
 }
 
 /// Whether the extent's bytes are those that were copied.

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, SegmentId, SessionId, UnixNanos};
-use heliofs_proto::limits::{CORE_LEVEL_REGIONS, SEGMENTS_ALLOCATE_MAX, SEGMENTS_PER_BLOCK};
+use heliofs_proto::limits::{
+    CORE_LEVEL_REGIONS, CORE_LEVEL_VIEWS, SEGMENTS_ALLOCATE_MAX, SEGMENTS_PER_BLOCK,
+};
 use heliofs_proto::v1;
 
 use super::charge::Charges;
+use super::keep::{Keepers, LastReference};
 use super::reserve::{self, Resource};
 use crate::change::Corruption;
 use crate::limits::{
@@ -82,6 +85,7 @@ pub(crate) fn allocate<V: View>(txn: &mut Txn<V>, op: &v1::SegmentsAllocate) -> 
 pub(crate) struct Balance {
     segments: BTreeMap<SegmentId, i64>,
     brought: BTreeMap<SegmentId, SegmentRecord>,
+    last_references: BTreeMap<SegmentId, LastReference>,
     /// The places at which inline appends were added or removed.
     inline: BTreeSet<(Ino, u64)>,
     bytes: i64,
@@ -121,6 +125,10 @@ impl Balance {
         extent: &ExtentRecord,
     ) -> Result<(), Corruption> {
         self.removed += 1;
+        if let ExtentData::Segment { segment, .. } = extent.data {
+            let last = LastReference::new(inode, extent);
+            self.last_references.insert(segment, last);
+        }
         self.count(ino, inode, offset, extent, -(extent.length as i64))
     }
 
@@ -236,6 +244,11 @@ impl Balance {
                 return Err(FsError::NoSpace.into());
             }
         }
+        let keepers = if txn.core_level >= CORE_LEVEL_VIEWS && !self.last_references.is_empty() {
+            Keepers::read(txn.view(), txn.volume)?
+        } else {
+            Keepers::default()
+        };
         for (id, bytes) in self.segments {
             let key = keys::segment(txn.volume, id);
             let brought = self.brought.remove(&id);
@@ -257,6 +270,12 @@ impl Balance {
             record.live_bytes = moved(record.live_bytes, bytes, || {
                 format!("live bytes of segment {id}")
             })?;
+            if let Some(last) = self.last_references.get(&id)
+                && record.live_bytes == 0
+                && keepers.keep(txn, last)?
+            {
+                record.live_bytes = 1;
+            }
             match (record.live_bytes, is_new) {
                 (0, true) => txn.free_segment(id),
                 (0, false) => {

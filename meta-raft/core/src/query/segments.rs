@@ -9,6 +9,7 @@ use super::{PAGE_MAX, get, key_number};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::ops::erase::offset_of;
+use crate::ops::keep::Keepers;
 use crate::records::{ExtentData, ExtentRecord, Record, SegmentBlockRecord, SegmentRecord};
 use crate::view::View;
 
@@ -63,6 +64,12 @@ pub fn claim(view: &impl View, volume: VolumeId, segment: SegmentId) -> Result<C
     } else {
         Claim::Closed
     })
+}
+
+/// The files that keep segments for the copies in progress.
+#[doc(hidden)]
+pub fn keepers(view: &impl View, volume: VolumeId) -> Result<BTreeSet<Ino>, Corruption> {
+    Ok(Keepers::read(view, volume)?.inos().collect())
 }
 
 /// A page of stored extents.

@@ -313,6 +313,7 @@ impl Volume {
                     accepts_terms: false,
                     hold: false,
                     unnamed: false,
+                    keeps_segments: false,
                     parent,
                     name,
                     kind: kind as i32,

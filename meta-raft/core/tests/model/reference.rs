@@ -227,7 +227,9 @@ impl Reference {
             Op::Put(_) => unreachable!("it is made of others, and has tests of its own"),
             Op::Reserve(_) => unreachable!("`ops/reservations.rs` has the reference for it"),
             Op::RestoreInline(_) => unreachable!("it changes no content, and has its own tests"),
-            Op::ReapMany(_) | Op::CloneFiles(_) => unreachable!("they have their own tests"),
+            Op::ReapMany(_) | Op::CloneFiles(_) | Op::ShareExtents(_) => {
+                unreachable!("they have their own tests")
+            }
             Op::Retain(_) => unreachable!("it changes no file, and has its own tests"),
         }
     }

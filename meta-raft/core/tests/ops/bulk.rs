@@ -51,6 +51,7 @@ fn clone(parent: u64, sources: &[u64]) -> Op {
     Op::CloneFiles(v1::CloneFiles {
         parent,
         files: sources.iter().map(file).collect(),
+        unchanged_since: None,
     })
 }
 

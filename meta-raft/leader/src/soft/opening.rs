@@ -39,9 +39,25 @@ impl Soft {
         }
     }
 
+    /// Keeps `view` for as long as the session has `ino` open, and returns the position of that
+    /// file's view. `None`: it is not open.
+    #[doc(hidden)]
+    pub fn pin_view(
+        &mut self,
+        session: u64,
+        ino: u64,
+        view: std::sync::Arc<dyn crate::Pinned>,
+    ) -> Option<heliofs_proto::ids::Position> {
+        let is_open = self.opens.is_open(session, ino);
+        is_open.then(|| self.views.pin(session, ino, view).position())
+    }
+
     /// Most files that are closed still have a name: only an orphan among them is worth a look.
     pub(super) fn freed(&mut self, inos: &[u64]) -> Wake {
         self.survey.closed(inos);
+        let opens = &self.opens;
+        self.views
+            .retain(|session, ino| opens.is_open(session, ino));
         Wake::reaper(self.orphans.freed(inos))
     }
 

@@ -123,6 +123,7 @@ impl Soft {
                             | Op::SetAttr(_)
                             | Op::Fallocate(_)
                             | Op::CopyRange(_)
+                            | Op::ShareExtents(_)
                             | Op::RemoveTree(_)
                             | Op::Rename(_)
                             | Op::QuotaSet(_)

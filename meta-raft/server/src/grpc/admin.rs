@@ -226,6 +226,8 @@ impl AdminService {
             used_inodes: counters.used_inodes,
             segments: counters.segments,
             deletions_waiting: state.deletions_waiting(id),
+            lacks_maintenance: crate::sessions::deletions::is_neglected(&self.ctx, id)
+                .map_err(|found| status::corrupt(&self.ctx.damage, "a volume", &found))?,
             dirty_segments: state.dirty_count(id),
             fenced: match self.ctx.leadership.borrow().leading() {
                 Some(_) => self.ctx.proposer.fences().shut(id).unwrap_or_default(),
@@ -501,6 +503,7 @@ impl Admin for AdminService {
             volume.used_inodes = 0;
             volume.segments = 0;
             volume.deletions_waiting = 0;
+            volume.lacks_maintenance = false;
             volume.dirty_segments = 0;
         }
         Ok(Response::new(volume))

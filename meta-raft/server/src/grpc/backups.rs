@@ -174,6 +174,7 @@ impl BackupService {
             volume: volume.0,
             store,
             verification,
+            clock: None,
         };
         done(self.admin.change(volume, Op::BackupPut(put)).await?)
     }

@@ -168,7 +168,7 @@ impl AdminService {
             let put = v1::BackupPut {
                 volume: begin.volume,
                 store: Some(begin.backup_store.clone().unwrap_or_default()),
-                verification: None,
+                ..v1::BackupPut::default()
             };
             done(self.propose_local(Op::BackupPut(put)).await?)?;
         }

@@ -18,6 +18,9 @@ use crate::regions;
 /// Segments leased, or reported done, in one request: bounds the entry that removes them.
 const SEGMENTS_MAX: usize = 1000;
 
+/// A client with background jobs asks every 10 seconds.
+const NEGLECTED_AFTER: Duration = Duration::from_secs(30);
+
 /// Takes reports of what is deleted, then leases more.
 pub(super) async fn serve(
     ctx: &Context,
@@ -28,6 +31,7 @@ pub(super) async fn serve(
     if ask.done.len() > SEGMENTS_MAX {
         return Ok(refusal(FsError::Invalid));
     }
+    volume.soft().deleter_seen = Some(Instant::now());
     let (state, id) = (&ctx.state, volume.id);
     let nothing = || Ok(to_delete(ctx, id, Vec::new(), Epoch(0)));
     let storage = state.volume(id).and_then(|known| known.storage);
@@ -75,6 +79,22 @@ pub(super) async fn serve(
         .deletions
         .take(session, candidates, max, Instant::now());
     Ok(to_delete(ctx, id, segments, epoch))
+}
+
+/// Whether this leader has objects that are due for deletion, and no client that asks for them.
+pub(crate) fn is_neglected(ctx: &Context, id: VolumeId) -> Result<bool, Corruption> {
+    let state = &ctx.state;
+    if state.deletions_waiting(id) == 0 || state.is_mirror(id) {
+        return Ok(false);
+    }
+    let volume = ctx.hub.volume(id)?;
+    if volume.is_none_or(|it| it.soft().without_deleter(Instant::now()) < NEGLECTED_AFTER) {
+        return Ok(false);
+    }
+    let settings = state.snapshot_view(|view| query::settings(view, id))?;
+    let freed_before = freed_before(settings.unwrap_or_default().deletion_grace_seconds);
+    let due = state.deletions(id, None, freed_before, 1);
+    Ok(!due.map_err(store_error)?.is_empty())
 }
 
 /// The response that gives a session these segments to delete.

@@ -1,6 +1,7 @@
-//! What gc, fsck and compaction ask.
+//! What gc, fsck, compaction and copies ask.
 
 mod check;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -37,19 +38,25 @@ pub(super) async fn serve(
     session: u64,
     ask: v1::Maintain,
 ) -> Result<v1::Response, Failed> {
-    ctx.gate.linearizable().await?;
     let Some(ask) = ask.ask else {
         return Ok(refusal(FsError::Invalid));
     };
+    if !matches!(ask, Ask::ReadView(_)) {
+        ctx.gate.linearizable().await?;
+    }
     let (state, id) = (&ctx.state, volume.id);
     let answer = match ask {
         Ask::ListSegments(ask) => {
             let max = (ask.segments_max as usize).min(PAGE_MAX);
             let after = SegmentId(ask.after);
             let found = state.snapshot_view(|view| query::segments(view, id, after, max))?;
+            let with_dirty = |(segment, record)| v1::Segment {
+                dirty: state.is_dirty(id, segment),
+                ..as_segment((segment, record))
+            };
             Answer::Segments(v1::SegmentPage {
                 end: found.len() < max,
-                segments: found.into_iter().map(as_segment).collect(),
+                segments: found.into_iter().map(with_dirty).collect(),
             })
         }
         Ask::CheckSegments(ask) => {
@@ -93,7 +100,12 @@ pub(super) async fn serve(
             let from = (Ino(ask.from_ino), ask.from_offset);
             let find = move |state: State| {
                 state.snapshot_view(|view| {
-                    segment_index::extents_of(view, &view.local(), id, from, &wanted)
+                    let mut placed =
+                        segment_index::extents_of(view, &view.local(), id, from, &wanted)?;
+                    // Nobody reads a keeper's extents.
+                    let keepers = query::segments::keepers(view, id)?;
+                    placed.extents.retain(|(ino, ..)| !keepers.contains(ino));
+                    Ok::<_, Corruption>(placed)
                 })
             };
             let mut placed = search(ctx, find).await??;
@@ -162,6 +174,14 @@ pub(super) async fn serve(
             })
         }
         Ask::TakeSparse(ask) => Answer::Sparse(take_sparse(ctx, volume, session, ask).await?),
+        Ask::PinView(ask) => match view::pin(ctx, volume, session, ask)? {
+            Ok(answer) => answer,
+            Err(error) => return Ok(refusal(error)),
+        },
+        Ask::ReadView(ask) => match view::read(volume, session, ask)? {
+            Ok(answer) => answer,
+            Err(error) => return Ok(refusal(error)),
+        },
         Ask::StoreAll(ask) => {
             let wait = Duration::from_millis(ask.wait_ms.into()).min(STORE_WAIT_MAX);
             let until = Instant::now() + wait;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
-use meta_core::View;
+use meta_core::{Corruption, View, query};
 use meta_leader::Pinned;
 use self_cell::self_cell;
 
@@ -133,6 +133,13 @@ enum Completeness {
 }
 
 impl State {
+    /// Holds the records as they are now, for a copy. `None`: the volume is gone.
+    pub(crate) fn pin_view(&self, volume: VolumeId) -> Result<Option<Pin>, Corruption> {
+        let pin = Pin::new(self.generation(), Position::START, 0);
+        let head = query::head(pin.view(), volume)?;
+        Ok(head.map(|head| pin.at(head.position)))
+    }
+
     /// Holds the records as they are now, and watches from now on whether all that they refer to is copied. `None`: the volume
     /// has one bucket, is being loaded, or is at `known`.
     fn pin(&self, volume: VolumeId, known: Option<Position>) -> Option<Pin> {

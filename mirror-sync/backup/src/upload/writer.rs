@@ -149,8 +149,19 @@ impl<'a> Writer<'a> {
         term.expect_current(job, &archive, &index).await?;
         let version = index.catalogs().next_back().unwrap_or_default();
         // This leader's own clock may be the wrong one.
-        let known = index.newest().map_or_else(now, |newest| newest.time);
-        let clock = SteadyClock::new(known, std::time::Instant::now());
+        let at = std::time::Instant::now();
+        let clock = match term.source.node().state.backup(job.volume).clock {
+            Some(recorded) => {
+                let settings = term
+                    .source
+                    .retention(job.volume)
+                    .map_err(Error::local)?
+                    .backup;
+                let retention = settings.unwrap_or_default().retention_seconds;
+                SteadyClock::resume(recorded, upkeep::record_interval(retention), now(), at)
+            }
+            None => SteadyClock::new(index.newest().map_or_else(now, |it| it.time), at),
+        };
         progress.clock.lock().get_or_insert(clock);
         let writer = Self {
             term,
@@ -191,6 +202,7 @@ impl<'a> Writer<'a> {
             failed = catalog::run(self) => failed,
             failed = catalog::watch_for_twin(self) => failed,
             never = upkeep::run(self) => match never {},
+            never = upkeep::record_clock(self) => match never {},
             never = drill::run(self) => match never {},
         }
     }

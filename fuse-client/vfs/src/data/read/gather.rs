@@ -257,6 +257,10 @@ impl Reader {
             return Ok(vec![bytes.clone()]);
         }
         let store = self.storage.store();
+        if parts.len() > 2 {
+            let frames = parts.iter().filter_map(|it| it.source.frame());
+            store.join_reads(&Vec::from_iter(frames));
+        }
         let stored = try_join_all(parts.iter().map(|part| async {
             match &part.source {
                 Source::Hole => Ok(Vec::new()),

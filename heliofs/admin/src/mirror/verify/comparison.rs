@@ -82,6 +82,7 @@ fn name(key: &bytes::Bytes) -> String {
         Tag::Orphan => format!("orphan {}", number(0)),
         Tag::RemoveTree => format!("tree removal {} at directory {}", number(0), number(1)),
         Tag::Session if keys::is_retention(key) => "retention".to_owned(),
+        Tag::Session if keys::is_keepers(key) => "copies in progress".to_owned(),
         Tag::Session if keys::number(key, 0).is_none() => "reservations".to_owned(),
         Tag::Session if number(0) == 0 => format!("inline appends of inode {}", number(1)),
         Tag::Session if meta_core::claims::is_key(key) => "claims of sessions".to_owned(),

@@ -5,28 +5,20 @@
 
 use std::collections::HashMap;
 
-use bytes::Bytes;
 use heliofs_proto::v1::Attr;
 
 /// A directory and its unfinished copy.
-#[derive(Clone, Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Pair {
     pub(super) source: Attr,
     pub(super) target: u64,
-    pub(super) name: Bytes,
-    /// How many earlier directories of this name were removed while they were copied.
-    pub(super) replaced: usize,
 }
 
 pub(super) enum Job {
     /// Copy the page of entries after a cookie.
     Fill { pair: Pair, after: u64 },
-    /// Everything below a subdirectory of `parent` has been copied, unless it has `vanished`.
-    Finish {
-        pair: Pair,
-        parent: Box<Pair>,
-        vanished: bool,
-    },
+    /// Everything below a subdirectory has been copied. `parent` is the copy that it is in.
+    Finish { pair: Pair, parent: u64 },
 }
 
 /// What a job has done in the directory that it filled, or in the parent of the one it finished.
@@ -38,8 +30,15 @@ pub(super) struct Outcome {
     pub(super) directories: Vec<Pair>,
     /// The cookie before its next page.
     pub(super) next: Option<u64>,
-    /// Something in it was removed before it could be copied.
-    pub(super) vanished: bool,
+}
+
+impl Outcome {
+    pub(super) fn of(target: u64) -> Self {
+        Self {
+            target,
+            ..Self::default()
+        }
+    }
 }
 
 struct Unfinished {
@@ -47,7 +46,6 @@ struct Unfinished {
     parent: Option<u64>,
     /// Outcomes that are still to come: one for its listing, and one for each subdirectory.
     awaited: usize,
-    vanished: bool,
 }
 
 #[derive(Default)]
@@ -66,10 +64,9 @@ impl Walk {
 
     fn enter(&mut self, pair: Pair, parent: Option<u64>) {
         let unfinished = Unfinished {
-            pair: pair.clone(),
+            pair,
             parent,
             awaited: 1,
-            vanished: false,
         };
         self.unfinished.insert(pair.target, unfinished);
         self.jobs.push(Job::Fill { pair, after: 0 });
@@ -84,21 +81,15 @@ impl Walk {
             .unfinished
             .get_mut(&outcome.target)
             .expect("it awaits this outcome");
-        directory.vanished |= outcome.vanished;
         directory.awaited += outcome.directories.len();
-        let (pair, vanished) = (directory.pair.clone(), directory.vanished);
+        let pair = directory.pair;
         if let Some(after) = outcome.next {
             self.jobs.push(Job::Fill { pair, after });
         } else if directory.awaited > 1 {
             directory.awaited -= 1;
         } else if let Some(parent) = directory.parent {
             self.unfinished.remove(&outcome.target);
-            let parent = Box::new(self.unfinished[&parent].pair.clone());
-            self.jobs.push(Job::Finish {
-                pair,
-                parent,
-                vanished,
-            });
+            self.jobs.push(Job::Finish { pair, parent });
         }
         for pair in outcome.directories {
             self.enter(pair, Some(outcome.target));
@@ -130,21 +121,15 @@ mod tests {
                 Some(Job::Fill { pair: it, after }) => {
                     assert!(!finished.contains(&it.target));
                     outcome.target = it.target;
-                    outcome.vanished = it.target == 12_345;
                     if it.target < 10_000 {
                         let first = 10 * it.target + after;
                         outcome.directories = (first..first + 5).map(pair).collect();
                         outcome.next = (after == 0).then_some(5);
                     }
                 }
-                Some(Job::Finish {
-                    pair: it,
-                    parent,
-                    vanished,
-                }) => {
-                    assert!(finished.insert(it.target) && !finished.contains(&parent.target));
-                    assert_eq!(vanished, [12, 123, 1234, 12_345].contains(&it.target));
-                    (outcome.target, outcome.vanished) = (parent.target, vanished);
+                Some(Job::Finish { pair: it, parent }) => {
+                    assert!(finished.insert(it.target) && !finished.contains(&parent));
+                    outcome.target = parent;
                 }
             }
             walk.record(outcome);

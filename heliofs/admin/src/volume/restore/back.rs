@@ -373,11 +373,7 @@ async fn copy_back(
     parent: u64,
     name: &Bytes,
 ) -> Result<Option<Stays>> {
-    let copied = async {
-        let (kept, _) = session.get_attr(Ino(entry.ino)).await?;
-        cloner.copy_as(&kept, parent, name.clone()).await
-    };
-    match copied.await {
+    match cloner.copy_as(entry.ino, parent, name).await {
         Ok(true) => {}
         Ok(false) => return Ok(Some(Stays::by(FsError::Exists))),
         Err(failure) => {
@@ -391,7 +387,7 @@ async fn copy_back(
     });
     match session.mutate(root(), op).await {
         Ok(_) => Ok(None),
-        // By somebody else, or because its time was over: then what the copy met may not have been all.
+        // By somebody else, or because its time was over. A copy without a view may then lack files.
         Err(ClientError::Verdict(FsError::NotFound)) => Ok(Some(Stays::Stuck(
             "it left the trash during the copy, so the restored copy may be incomplete".to_owned(),
         ))),

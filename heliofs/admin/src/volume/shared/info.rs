@@ -54,6 +54,8 @@ pub struct VolumeInfo {
     pub segments: u64,
     /// The number of segments in the deletion queue.
     pub deletions_waiting: u64,
+    /// Whether objects are due for deletion while no client runs background jobs.
+    pub lacks_maintenance: bool,
     /// The number of segments that proxies have not uploaded yet.
     pub dirty_segments: u64,
     /// The limit of `used_bytes`. 0 means no limit.
@@ -121,6 +123,7 @@ impl From<&Volume> for VolumeInfo {
             used_inodes: volume.used_inodes,
             segments: volume.segments,
             deletions_waiting: volume.deletions_waiting,
+            lacks_maintenance: volume.lacks_maintenance,
             dirty_segments: volume.dirty_segments,
             capacity_bytes: settings.capacity_bytes_max,
             inodes: settings.inodes_max,
@@ -175,7 +178,7 @@ mod tests {
                 "id": 3, "name": "photos", "uuid": "", "storage": "", "bucket": "", "region": "",
                 "read_only_credentials": false, "block_store": null, "segment_bytes": 0,
                 "compress": "none", "encrypt": "none", "position": "1:42", "used_bytes": 0,
-                "used_inodes": 0, "segments": 0, "deletions_waiting": 0, "dirty_segments": 0,
+                "used_inodes": 0, "segments": 0, "deletions_waiting": 0, "lacks_maintenance": false, "dirty_segments": 0,
                 "capacity_bytes": 0, "inodes": 0, "trash_days": 0, "deletion_grace_seconds": 0,
                 "core_level": 0, "fence_store": null, "read_only_because": null,
                 "shards": 1, "sse": null, "sse_kms_key": null, "storage_class": null,

@@ -6,10 +6,10 @@
 //! permissions are kept in `trusted.*` attributes, and a clone of the snapshot gets them back.
 
 use bytes::Bytes;
-use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{Attr, AttrFlag};
 use heliofs_sdk::{Error, Result};
-use meta_client::Session;
+
+use crate::volume::clone::source::Source;
 
 /// The attribute that holds an inode's access ACL.
 pub(crate) const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
@@ -46,9 +46,9 @@ pub(crate) fn is_saved(name: &[u8]) -> bool {
     [SAVED_MODE, SAVED_ACL].contains(&name)
 }
 
-async fn xattr(session: &Session, of: &Attr, name: &'static [u8]) -> Result<Option<Bytes>> {
+async fn xattr(reader: &Source<'_>, of: &Attr, name: &'static [u8]) -> Result<Option<Bytes>> {
     let name = Bytes::from_static(name);
-    Ok(session.try_get_xattr(Ino(of.ino), name).await?.0)
+    Ok(reader.xattr(of.ino, name).await?)
 }
 
 /// The permission bits that a directory grants to every member of its group, and to every user.
@@ -68,14 +68,14 @@ fn guaranteed(mode: u32, acl: &[u8]) -> (u32, u32) {
 
 /// For a snapshot of `source`. `ancestors` are the directories between the root and `source`.
 pub(crate) async fn restricted(
-    session: &Session,
+    reader: &Source<'_>,
     source: &Attr,
     ancestors: &[Attr],
 ) -> Result<Top> {
-    let acl = xattr(session, source, ACCESS_ACL).await?;
+    let acl = xattr(reader, source, ACCESS_ACL).await?;
     let mut attr = *source;
     for ancestor in ancestors {
-        let its_acl = xattr(session, ancestor, ACCESS_ACL).await?;
+        let its_acl = xattr(reader, ancestor, ACCESS_ACL).await?;
         let (group, all) = guaranteed(ancestor.mode, &its_acl.unwrap_or_default());
         if all & LIST_AND_SEARCH == LIST_AND_SEARCH {
             continue;
@@ -103,10 +103,10 @@ pub(crate) async fn restricted(
 }
 
 /// For a clone of `source`: undoes [`restricted`] if `source` is the top of a snapshot.
-pub(crate) async fn original(session: &Session, source: &Attr) -> Result<Top> {
+pub(crate) async fn original(reader: &Source<'_>, source: &Attr) -> Result<Top> {
     let saved = match source.flags & AttrFlag::Snapshot as u32 {
         0 => None,
-        _ => xattr(session, source, SAVED_MODE).await?,
+        _ => xattr(reader, source, SAVED_MODE).await?,
     };
     let Some(saved) = saved else {
         return Ok(Top {
@@ -118,7 +118,7 @@ pub(crate) async fn original(session: &Session, source: &Attr) -> Result<Top> {
         Error::new("the snapshot's attribute trusted.heliofs.mode is damaged")
             .hint("copy the snapshot with `cp -a`, then set the owner and mode of the copy")
     })?;
-    let acl = xattr(session, source, SAVED_ACL).await?;
+    let acl = xattr(reader, source, SAVED_ACL).await?;
     let acl = acl.map(|acl| (Bytes::from_static(ACCESS_ACL), acl));
     Ok(Top {
         attr: Attr {

@@ -244,7 +244,7 @@ const PROCESS: &[Definition] = &[
         set(&mut to.config.compact_interval, parse_positive_duration(it))
     })
         .by_default("60s").for_pods()
-        .help("Time between searches for sparse objects to compact"),
+        .help("Time between searches for data to compact"),
     switch("auto-upgrade", |to| to.auto_upgrade = true)
         .opposite("no-auto-upgrade").mount_only()
         .help("Upgrade the mount, as `heliofs upgrade` does, whenever its program file is \

@@ -22,6 +22,7 @@ impl Group<'_, '_> {
         if put.verification.is_some() {
             record.verification.clone_from(&put.verification);
         }
+        record.clock = put.clock.or(record.clock);
         let encoded = record.encode_to_vec();
         self.put_sealed(&local::backup(volume), &encoded);
         Ok(LocalReply::Done)
