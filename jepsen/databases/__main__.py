@@ -18,6 +18,7 @@ from differential.runner import say
 from .plan import FAULTS
 from .postgres import programs
 from .runner import DATABASES, ERRORS, Runner, Settings
+from .snapshots import SnapshotRunner
 
 
 def parse_options() -> argparse.Namespace:
@@ -32,6 +33,7 @@ def parse_options() -> argparse.Namespace:
     add("--time", type=int, default=300, metavar="SECONDS", help="the minimum duration")
     add("--databases", type=some_of(DATABASES), default=",".join(DATABASES), help="which ones run")
     add("--faults", type=some_of(FAULTS), default=",".join(FAULTS), help="which ones are injected")
+    add("--snapshots", type=int, default=0, metavar="N", help="check snapshots instead of faults")
     add("--mount-flags", type=shlex.split, default="", help="as in --mount-flags=--flush-age=1s")
     add("--patience", type=int, default=120, metavar="SECONDS", help="the limit for a recovery")
     add("--dir", type=Path, default="chaos-runs/databases", help="for the logs of a failure")
@@ -61,7 +63,8 @@ def run_inside(options: argparse.Namespace) -> int:
         patience=options.patience,
     )
     try:
-        runner = Runner(settings)
+        count = options.snapshots
+        runner = SnapshotRunner(settings, count) if count > 0 else Runner(settings)
     except ERRORS as error:
         say(f"NO VERDICT: {error}")
         return 2

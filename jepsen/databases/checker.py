@@ -3,7 +3,7 @@
 import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 EVERY_ROW = range(2**31)
 
@@ -60,6 +60,13 @@ def violations(writes: Iterable[Write], read: Read) -> list[str]:
         "rows appear more than once": [row for row, count in counts.items() if count > 1],
     }
     return [f"{rule} ({len(rows)}): {_some(rows)}" for rule, rows in wrong.items() if rows]
+
+
+def as_prefix(writes: Iterable[Write], read: Read) -> Read:
+    """A snapshot was taken no earlier than the last transaction that it contains was sent."""
+    found = {row for row, _ in read.rows}
+    sent = (it.sent for it in writes if not found.isdisjoint(it.rows))
+    return replace(read, began=max([read.began, *sent]))
 
 
 def _some(rows: Collection[int], shown: int = 8) -> str:

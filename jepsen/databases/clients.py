@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from random import Random
 from typing import Protocol
 
-from .checker import EVERY_ROW, Read, Write, digest, violations
+from .checker import EVERY_ROW, Read, Write, as_prefix, digest, violations
 
 # The index has random keys, so that a transaction changes pages all over the file.
 SCHEMA = (
@@ -22,6 +22,8 @@ BODY_BYTES = {40: 10, 400: 10, 1500: 5, 12000: 1}
 ROWS_PER_TRANSACTION = {1: 20, 4: 15, 16: 4, 150: 1}
 
 Rows = list[list[str]]
+# When the command that took a snapshot began and ended.
+Period = tuple[float, float]
 
 
 class Failed(Exception):
@@ -80,8 +82,14 @@ class History:
     def acknowledge(self, number: int) -> None:
         self._writes[number] = replace(self._writes[number], acknowledged=time.monotonic())
 
-    def query(self, who: str, connection: Connection, span: range = EVERY_ROW) -> None:
-        """Reads the rows in `span`, and checks them."""
+    def query(
+        self,
+        who: str,
+        connection: Connection,
+        span: range = EVERY_ROW,
+        snapshot: Period | None = None,
+    ) -> None:
+        """Reads the rows in `span` of the database or of a snapshot, and checks them."""
         bounds = f"id between {span.start} and {span.stop - 1}"
         where = "" if span == EVERY_ROW else f" where {bounds}"
         began = time.monotonic()
@@ -93,6 +101,8 @@ class History:
         with self._lock:
             self.reads += 1
             writes = list(self._writes)
+        if snapshot:
+            read = as_prefix(writes, Read(span, found, *snapshot))
         for it in violations(writes, read):
             self.reject(f"in a query of {who}{where}, {it}")
 

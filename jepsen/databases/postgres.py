@@ -10,7 +10,7 @@ from pathlib import Path
 
 from differential.cluster import PATIENCE, ClusterError, run, start, wait_for
 
-from .clients import SCHEMA, Client, Failed, History
+from .clients import SCHEMA, Client, Failed, History, Period
 from .pgwire import PostgresConnection
 
 USER = "nobody"
@@ -107,15 +107,22 @@ class Postgres:
 
     def verify(self, mount: str) -> None:
         """Moves the server to another mount, and checks everything there."""
+        self.stop()
+        self.check(mount)
+
+    def stop(self) -> None:
         # A server that is asked to stop during its crash recovery may never do so.
         with suppress(ClusterError):
             self._service.await_ready(self._patience)
         self._service.stop(self._patience)
+
+    def check(self, mount: str, snapshot: Period | None = None) -> None:
+        """Runs a server on the files below `mount` until it has checked everything."""
         data = f"{mount}/{self.name}"
         self._service = Service(data)
         self._service.await_ready(self._patience)
         with closing(connect(self._patience)) as connection:
-            self.history.query("the fresh mount", connection)
+            self.history.query(mount, connection, snapshot=snapshot)
         thorough = ("--heapallindexed", "--parent-check")
         self._check("pg_amcheck", "--host", SOCKETS, "--username", USER, *thorough, "postgres")
         self._service.stop(self._patience)

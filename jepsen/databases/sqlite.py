@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
 
-from .clients import SCHEMA, Busy, Client, Failed, History, Rows
+from .clients import SCHEMA, Busy, Client, Failed, History, Period, Rows
 
 
 class SqliteConnection:
@@ -61,9 +61,12 @@ class Sqlite:
 
     def verify(self, mount: str) -> None:
         """Checks everything through another mount."""
+        self.check(mount)
+
+    def check(self, mount: str, snapshot: Period | None = None) -> None:
         with closing(self._connect(mount)) as connection:
             findings = [it for (it,) in connection.execute("pragma integrity_check(5)")]
             self.history.note(f"integrity_check returned {findings}")
             if findings != ["ok"]:
                 self.history.reject(f"integrity_check failed: {' '.join(findings)}")
-            self.history.query("the fresh mount", connection)
+            self.history.query(mount, connection, snapshot=snapshot)

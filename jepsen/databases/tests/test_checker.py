@@ -2,7 +2,7 @@
 
 import unittest
 
-from databases.checker import EVERY_ROW, Read, Write, digest, violations
+from databases.checker import EVERY_ROW, Read, Write, as_prefix, digest, violations
 
 ROWS = [(1, "one"), (2, "two")]
 ACKNOWLEDGED = Write(dict(ROWS), sent=1, acknowledged=2)
@@ -21,6 +21,16 @@ class Checker(unittest.TestCase):
     def test_acknowledged_rows_pass_in_any_order(self):
         self.assertEqual(check(ACKNOWLEDGED, ROWS), [])
         self.assertEqual(check(ACKNOWLEDGED, ROWS[::-1]), [])
+
+    def test_a_snapshot_must_have_a_prefix_of_the_transactions(self):
+        writes = [ACKNOWLEDGED, Write({3: "three"}, sent=3, acknowledged=4)]
+
+        def snapshot(rows):
+            return violations(writes, as_prefix(writes, Read(EVERY_ROW, rows, 0, 5)))
+
+        for rows in ([], ROWS, [*ROWS, (3, "three")]):
+            self.assertEqual(snapshot(rows), [])
+        self.rejects(snapshot([(3, "three")]), "acknowledged rows are missing")
 
     def test_a_lost_row_or_transaction_is_rejected(self):
         self.rejects(check(ACKNOWLEDGED, ROWS[:1]), "acknowledged rows are missing (1): 2")
