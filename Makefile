@@ -77,8 +77,9 @@ suites-objects: ## Suites and clients of S3 and Swift against a gateway, over TL
 faults: ## Each fault of an S3 server for a minute, under fsx and a checked load
 	@scripts/faults
 
-churn: ## Stored bytes beside live bytes under random changes; OPERATIONS and LIVE_MIB set the size
-	@scripts/churn
+churn: ## How a volume ages, as root: random changes (OPERATIONS, LIVE_MIB), then everyday programs (ROUNDS); ONLY=aging, MINUTES=N: bucket requests, HELIOFS=PROGRAM
+	@$(if $(ONLY)$(MINUTES),scripts/setup fleet,scripts/churn)
+	@PYTHONPATH=benches python3 -m aging $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(MINUTES),--requests $(MINUTES)) $(if $(HELIOFS),--heliofs '$(HELIOFS)')
 
 chaos: ## Run every fault with three seeds, then faults on a mirror; resumable; JOBS=2: two runs at once
 	@scripts/setup test
