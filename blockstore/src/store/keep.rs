@@ -28,7 +28,36 @@ const WRITTEN_IN_MEMORY_BYTES_MAX: u32 = 1 << 20;
 /// ones wait in the disk tier until they are read.
 const DECODED_ALONG_MAX: u32 = 8;
 
+/// Each frame that begins in `bytes`, with what its first page claims, and the bytes from there on.
+/// `bytes` begin between two frames, at offset `base` of the object. Nothing is verified: a wrong
+/// length leads to a place where no frame begins.
+fn frames_in(
+    base: u64,
+    bytes: &Bytes,
+) -> impl Iterator<Item = (FrameNumber, (PageIdentity, Codec, u32), Bytes)> {
+    let mut next = base;
+    std::iter::from_fn(move || {
+        next = next.next_multiple_of(FRAME_ALIGN);
+        let frame = FrameNumber::at(next)?;
+        let rest = bytes.slice(((next - base) as usize).min(bytes.len())..);
+        let claim @ (_, codec, frame_bytes) = peek(&rest).filter(|(.., bytes)| *bytes > 0)?;
+        next += frame_extent_bytes(u64::from(frame_bytes), codec.page_bytes());
+        Some((frame, claim, rest))
+    })
+}
+
 impl Shared {
+    /// Fetches the segment's table if compaction has moved a frame of `bytes` here. Without the table,
+    /// such frames cannot be verified, and would have come along for nothing.
+    pub(super) async fn learn_origins(&self, segment: SegmentId, base: u64, bytes: &Bytes) {
+        let moved = frames_in(base, bytes).find(|(_, (name, ..), _)| name.segment != segment);
+        if let Some((frame, ..)) = moved
+            && let Err(error) = self.origin_of(segment, frame).await
+        {
+            tracing::debug!(segment = segment.0, %error, "cannot keep the moved frames that came along");
+        }
+    }
+
     /// The frames behind the one that was asked for came along; small files that were written together are read together.
     pub(super) fn harvest(
         &self,
@@ -76,18 +105,8 @@ impl Shared {
     /// Caches the frames in `bytes`, which begin between two frames, at offset `base` of the object.
     pub(super) fn harvest_frames(&self, segment: SegmentId, base: u64, bytes: &Bytes) {
         let Some(memory) = &self.memory else { return };
-        let from = |at: u64| bytes.slice(((at - base) as usize).min(bytes.len())..);
-        let mut next = base;
-        loop {
-            next = next.next_multiple_of(FRAME_ALIGN);
-            let Some(frame) = FrameNumber::at(next) else {
-                return;
-            };
-            let (origin, rest) = (self.known_origin(segment, frame), from(next));
-            // Not verified yet: a wrong length leads to a place where no frame begins.
-            let Some((_, codec, frame_bytes)) = peek(&rest).filter(|(.., bytes)| *bytes > 0) else {
-                return;
-            };
+        for (frame, (_, codec, frame_bytes), rest) in frames_in(base, bytes) {
+            let origin = self.known_origin(segment, frame);
             if codec.is_plain() {
                 self.harvest_plain(memory, (segment, frame), origin, 0, &rest);
             } else {
@@ -101,7 +120,6 @@ impl Shared {
                 let frame_is = (codec, frame_bytes);
                 self.keep_along(segment, frame, 0..count, origin, came, frame_is);
             }
-            next += frame_extent_bytes(u64::from(frame_bytes), codec.page_bytes());
         }
     }
 

@@ -255,6 +255,9 @@ impl Shared {
             if reach.end > own.end && (bytes.len() as u64) < reach.end - reach.start {
                 self.scans.ended(&reach);
             }
+            if reach != own {
+                self.learn_origins(segment, reach.start, &bytes).await;
+            }
             let (earlier, bytes) = split_earlier(bytes, own.start - reach.start);
             let mut origin = PageIdentity {
                 volume: self.volume,
@@ -402,7 +405,7 @@ impl Shared {
     }
 
     /// The name that the pages of a frame carry according to its segment's footer; `None` when the footer lists no such frame.
-    async fn origin_of(
+    pub(super) async fn origin_of(
         &self,
         segment: SegmentId,
         frame: FrameNumber,

@@ -97,6 +97,40 @@ async fn small_files_read_in_another_order_than_written_come_with_a_few_gets_and
 }
 
 #[tokio::test]
+async fn small_files_that_compaction_moved_come_along_with_others() {
+    let rig = Rig::new(1, Rates::default());
+    let store = rig.store(StoreOptions {
+        memory_cache_bytes: 64 << 20,
+        cache_uploads: false,
+        ..Default::default()
+    });
+    let old: Vec<Bytes> = (0..20).map(|n| noise(40_000, n + 1)).collect();
+    store.put(segment(1, &old).0).await.unwrap();
+    let table = store.frame_table(SegmentId(1)).await.unwrap();
+    let encoded = store.encoded_frames(SegmentId(1), &table).await;
+    let (mut builder, new) = (store.builder(SegmentId(2)), noise(PAGE_BYTES, 99));
+    let (mut written, mut moved) = (Vec::new(), Vec::new());
+    for (entry, encoded) in table.iter().zip(encoded) {
+        written.push(builder.add_frame(vec![new.clone()]).unwrap());
+        moved.push(builder.add_relocated(entry, encoded.unwrap()).unwrap());
+    }
+    store.put(builder.finish()).await.unwrap();
+    for frame in written.into_iter().rev() {
+        assert_eq!(
+            store.read(range(2, frame, 0, new.len())).await.unwrap(),
+            new
+        );
+    }
+    rig.failing.set_down(true);
+    for (frame, data) in moved.into_iter().zip(old) {
+        assert_eq!(
+            store.read(range(2, frame, 0, data.len())).await.unwrap(),
+            data
+        );
+    }
+}
+
+#[tokio::test]
 async fn an_upload_is_read_back_from_the_cache() {
     let directory = tempfile::tempdir().unwrap();
     let rig = Rig::new(1, Rates::default());
