@@ -189,8 +189,11 @@ fn snapshots_neither_stop_compaction_nor_get_copies_of_their_own() {
     for n in 0..7 {
         site.snapshot(&mount.join("home"), &format!("s{n}"));
     }
-    site.maintain();
-    assert!(stored_bytes(&site.bucket) < 600 << 10);
+    // The leader releases the last snapshot's view in the background.
+    wait_for("one copy of the live data", WITHIN, || {
+        site.maintain();
+        (stored_bytes(&site.bucket) < 600 << 10).then_some(())
+    });
     assert!(site.read_cold(".snapshots/s3/file").0 == content[..512 << 10]);
 }
 
