@@ -78,8 +78,12 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
         Answer::Broken("it closed the stream before the handshake completed".to_owned())
     })?;
     if first.session_ended {
-        let ended = "the session had ended when it was resumed".to_owned();
-        return Err(Answer::Refused(ClusterError::NotFound(ended)));
+        let ended = "the session ended before its handshake completed".to_owned();
+        // A new session has nothing to lose, so another one can take its place.
+        return Err(match resumes {
+            true => Answer::Refused(ClusterError::NotFound(ended)),
+            false => Answer::Elsewhere(None, ended),
+        });
     }
     if let Some(leader) = first.moved {
         let hint = Some(leader).filter(|leader| !leader.is_empty());

@@ -83,12 +83,16 @@ struct Fake {
     address: String,
     lines: mpsc::UnboundedReceiver<Line>,
     refuse: Arc<Mutex<Option<Status>>>,
+    /// The next session ends before its welcome.
+    ends_next: Arc<Mutex<bool>>,
     attempts: Arc<AtomicU64>,
 }
 
 struct Service {
     lines: mpsc::UnboundedSender<Line>,
     refuse: Arc<Mutex<Option<Status>>>,
+    /// The next session ends before its welcome.
+    ends_next: Arc<Mutex<bool>>,
     attempts: Arc<AtomicU64>,
 }
 
@@ -116,8 +120,10 @@ impl Sessions for Service {
             ..Default::default()
         };
         let line = Line { hello, frames, out };
+        let session_ended = std::mem::take(&mut *self.ends_next.lock());
         line.send(v1::ServerFrame {
-            welcome: Some(welcome),
+            welcome: (!session_ended).then_some(welcome),
+            session_ended,
             ..Default::default()
         });
         self.lines.send(line).ok();
@@ -132,10 +138,12 @@ async fn fake() -> Fake {
     let address = listener.local_addr().unwrap().to_string();
     let (sender, lines) = mpsc::unbounded_channel();
     let refuse = Arc::new(Mutex::new(None));
+    let ends_next = Arc::new(Mutex::new(false));
     let attempts = Arc::new(AtomicU64::new(0));
     let service = SessionsServer::new(Service {
         lines: sender,
         refuse: refuse.clone(),
+        ends_next: ends_next.clone(),
         attempts: attempts.clone(),
     });
     tokio::spawn(
@@ -147,6 +155,7 @@ async fn fake() -> Fake {
         address,
         lines,
         refuse,
+        ends_next,
         attempts,
     }
 }
@@ -763,6 +772,14 @@ async fn a_refused_attach_says_why_and_an_election_is_waited_for_without_a_storm
     );
     let attempts = fake.attempts.load(Ordering::SeqCst) - before;
     assert!((10..=80).contains(&attempts), "{attempts} attempts in 2 s");
+}
+
+#[tokio::test]
+async fn a_new_session_that_ends_before_its_welcome_is_begun_again() {
+    let fake = fake().await;
+    *fake.ends_next.lock() = true;
+    Session::attach(cluster(&[&fake]), options()).await.unwrap();
+    assert!(fake.attempts.load(Ordering::SeqCst) >= 2);
 }
 
 #[tokio::test]
