@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use blockstore::{SegmentStore, StoreError};
 use heliofs_proto::clock::BootInstant;
+use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::{self, maintain::Ask, maintained::Answer};
 use meta_client::{ClientError, Session};
 
@@ -127,6 +128,16 @@ impl Compactor<'_> {
             }
             tokio::time::sleep(FIND_PAUSE).await;
         }
+    }
+
+    /// The ID of a segment that will be stored in `store`.
+    async fn new_segment_id(&self) -> Result<SegmentId, CompactError> {
+        let id = self.ids.next(self.session).await?;
+        // An ID of a later epoch must not name an object in the former region's bucket.
+        if self.leased.is_some_and(|is_home| !is_home()) {
+            return Err(CompactError::LeaseLost);
+        }
+        Ok(id)
     }
 
     /// Nobody else compacts for another minute, if this one's turn was leased.

@@ -485,7 +485,7 @@ fn a_mount_that_follows_takes_changes_once_the_mirror_is_promoted() {
     drop(sparse);
     wait_for("a compaction", Duration::from_secs(60), || {
         let log = there.process.log();
-        log.contains("compacted sparse segments").then_some(())
+        log.contains("compacted segments").then_some(())
     });
     assert_eq!(fs::read(there.join("sparse")).unwrap(), vec![8; 3_000_000]);
     fresh.unmount();

@@ -401,7 +401,7 @@ fn sparse_segments_are_compacted_under_readers_and_writers() {
         let live = || cluster.volume("churned")["used_bytes"].as_u64().unwrap();
         wait_for("compaction", Duration::from_secs(120), || {
             let log = mount.process.log() + &reader.process.log();
-            let compacted = log.contains("compacted sparse segments");
+            let compacted = log.contains("compacted segments");
             (compacted && stored_bytes(&bucket) * 2 <= live() * 3).then_some(())
         });
         stop.store(true, Ordering::Relaxed);

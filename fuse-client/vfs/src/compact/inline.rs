@@ -202,11 +202,7 @@ impl Compactor<'_> {
         epoch: u32,
         done: &mut Compacted,
     ) -> Result<(), CompactError> {
-        let id = self.ids.next(self.session).await?;
-        // An ID of a later epoch must not name an object in the former region's bucket.
-        if self.leased.is_some_and(|is_home| !is_home()) {
-            return Err(CompactError::LeaseLost);
-        }
+        let id = self.new_segment_id().await?;
         let (frames, indexes) = load.frames();
         let (segment, numbers) = self.store.build(id, frames).await?;
         let record = segment.record();

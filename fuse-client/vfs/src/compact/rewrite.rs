@@ -291,11 +291,7 @@ async fn write(
     is_evacuation: bool,
     done: &mut Compacted,
 ) -> Result<(), CompactError> {
-    let id = compactor.ids.next(compactor.session).await?;
-    // An ID of a later epoch must not name an object in the former region's bucket.
-    if compactor.leased.is_some_and(|is_home| !is_home()) {
-        return Err(CompactError::LeaseLost);
-    }
+    let id = compactor.new_segment_id().await?;
     let mut filling = Filling {
         builder: compactor.store.builder(id),
         moves: Vec::new(),

@@ -235,14 +235,14 @@ impl Upkeep {
         let mut has_work = sightings.unsettled;
         if !chosen.is_empty() {
             let done = compactor.compact(&chosen).await?;
-            self.note_compacted(&done, "compacted sparse segments");
+            self.note_compacted(&done);
             // Each turn costs a pass over the extents: without a pause only as long as there is much to do.
             let only_met = done.segments == 0 && sightings.unsettled;
             let busy = done.moved_bytes > 0 || sightings.unsettled;
             has_work = only_met || urgent && busy;
         }
         let done = surveys.advance(&compactor).await?;
-        self.note_compacted(&done, "compacted segments and files");
+        self.note_compacted(&done);
         Ok(match (has_work, sparse.more || surveys.current.is_some()) {
             (true, _) => Left::Work,
             (false, true) => Left::Search,
@@ -250,14 +250,14 @@ impl Upkeep {
         })
     }
 
-    fn note_compacted(&self, done: &Compacted, what: &str) {
+    fn note_compacted(&self, done: &Compacted) {
         if done.written_segments > 0 {
             self.cx.metrics.compacted_bytes.inc_by(done.written_bytes);
             tracing::info!(
                 segments = done.segments,
                 moved_bytes = done.moved_bytes,
                 written_bytes = done.written_bytes,
-                "{what}"
+                "compacted segments"
             );
         }
     }
