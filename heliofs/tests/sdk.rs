@@ -10,6 +10,7 @@ mod limits;
 mod paths;
 mod publish;
 mod regions;
+mod replacing;
 
 use std::fmt::Debug;
 use std::path::Path;

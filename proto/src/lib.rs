@@ -21,8 +21,12 @@ pub mod limits;
 pub mod lineage;
 #[doc(hidden)]
 pub mod mirror;
+#[doc(hidden)]
+pub mod names;
 pub mod packing;
 pub mod planted;
+#[doc(hidden)]
+pub mod printable;
 #[doc(hidden)]
 pub mod process;
 mod retention;

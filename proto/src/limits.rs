@@ -86,6 +86,11 @@ pub const CORE_LEVEL_FAST_COMMITS: u32 = 16;
 #[doc(hidden)]
 pub const CORE_LEVEL_VIEWS: u32 = 17;
 
+/// From this feature version on, a `Put` can publish an unnamed file and apply any umask, and an
+/// object's metadata ends with its content.
+#[doc(hidden)]
+pub const CORE_LEVEL_REPLACING: u32 = 17;
+
 /// The most backup marks, and the most held dumps, that a volume can have. They share one record.
 pub const MOMENTS_MAX: usize = 1000;
 

@@ -7,6 +7,8 @@ use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
 use reqwest::header::{CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderMap, LOCATION};
 use reqwest::{Method, StatusCode};
 
+use super::requests::slashes::Keys;
+
 /// S3, Azure and GCS put one of these on every response. Some compatible stores send none.
 const REQUEST_IDS: [&str; 3] = [
     "x-amz-request-id",
@@ -96,6 +98,11 @@ impl Asked {
         // `object_store` drops this element, which other accounts do not send.
         if matches!(self, Self::List) && text.contains("<ResourceType>") {
             head.extensions.insert(Hierarchical);
+        }
+        if matches!(self, Self::List)
+            && let Some(keys) = Keys::of(&text)
+        {
+            head.extensions.insert(keys);
         }
         if matches!(self, Self::List) && is_of_gateway(&head.headers) {
             head.extensions.insert(Gateway);

@@ -1,5 +1,6 @@
 //! [`PlainBucket`]: objects of a bucket under their own keys, whoever wrote them. For `heliofs sync`.
 
+mod headers;
 mod ordered;
 
 use std::ops::Range;
@@ -11,6 +12,8 @@ use heliofs_proto::v1::StorageConfig;
 use object_store::path::Path;
 use object_store::{Attribute, Attributes, GetRange, ObjectMeta, PutMode};
 
+#[doc(hidden)]
+pub use self::headers::Headers;
 use self::ordered::Pages;
 use super::backend::layout;
 use super::fault::Fault;
@@ -197,18 +200,48 @@ impl PlainBucket {
     ///
     /// Errors: `NotFound`, `Denied`, `Unavailable`, `Invalid` (no such range).
     pub async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Piece, StoreError> {
+        Ok(self.get_with_headers(key, range).await?.0)
+    }
+
+    /// Like [`PlainBucket::get`]. It is not a stable API.
+    #[doc(hidden)]
+    pub async fn get_with_headers(
+        &self,
+        key: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<(Piece, Headers), StoreError> {
         boxed(async move {
             let length = range.as_ref().map_or(0, |range| range.end - range.start);
             let (object, range) = (self.object(key)?, range.map(GetRange::Bounded));
             let found = self.requests.get(&object, range, length).await?;
             let found = found.ok_or_else(|| Fault::OutOfRange.into_error("get", &self.key(key)))?;
-            Ok(Piece {
+            let piece = Piece {
                 bytes: found.bytes,
                 object_bytes: found.meta.size,
                 etag: found.meta.e_tag,
-            })
+            };
+            Ok((piece, Headers::of(&found.attributes)))
         })
         .await
+    }
+
+    /// The headers of an object. A missing object has none. It is not a stable API.
+    #[doc(hidden)]
+    pub async fn headers(&self, key: &str) -> Result<Headers, StoreError> {
+        boxed(async move {
+            let found = self.requests.headers(&self.object(key)?).await?;
+            Ok(Headers::of(&found.unwrap_or_default()))
+        })
+        .await
+    }
+
+    /// The same place, where new objects get these headers. It is not a stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_headers(&self, headers: &Headers) -> Self {
+        let mut other = self.clone();
+        headers.add_to(&mut other.attributes, self.service == layout::AZURE);
+        other
     }
 
     /// Stores an object in one request, replacing what lies there.

@@ -7,6 +7,7 @@ mod client;
 mod multipart;
 mod pages;
 mod reads;
+pub(super) mod slashes;
 #[cfg(test)]
 mod tests;
 mod writes;

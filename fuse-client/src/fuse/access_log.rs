@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use fuser::{FileAttr, Request};
+pub(super) use heliofs_proto::printable::Name;
 use heliofs_proto::v1::{self, FileKind};
 use heliofs_vfs::adapter::Caching;
 use heliofs_vfs::errno::{Errno, FsResult};
@@ -306,26 +307,6 @@ impl Answer for (Entry, Caching) {
     }
 }
 
-/// A name as a part of a line: no name ends the line, or looks like another one.
-pub(super) struct Name<'a>(pub(super) &'a [u8]);
-
-impl fmt::Display for Name<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for chunk in self.0.utf8_chunks() {
-            for character in chunk.valid().chars() {
-                match character.is_control() {
-                    true => write!(f, "{}", character.escape_default())?,
-                    false => f.write_char(character)?,
-                }
-            }
-            for byte in chunk.invalid() {
-                write!(f, "\\x{byte:02x}")?;
-            }
-        }
-        Ok(())
-    }
-}
-
 /// What setattr changes.
 pub(super) struct Changes<'a>(pub(super) &'a AttrChange);
 
@@ -374,13 +355,5 @@ mod tests {
         let gap = lines[room];
         assert!(gap.starts_with("# 8 lines left out"), "{gap}");
         assert_eq!(lines[room + 1], "next");
-    }
-
-    #[test]
-    fn a_name_stays_in_its_line() {
-        let shown = |name: &[u8]| Name(name).to_string();
-        assert_eq!(shown("a b, grün".as_bytes()), "a b, grün");
-        assert_eq!(shown(b"a\n2021\x1b"), "a\\n2021\\u{1b}");
-        assert_eq!(shown(b"\xff."), "\\xff.");
     }
 }

@@ -6,6 +6,9 @@
 //! - `show`: tables, units, progress, failures
 //! - `directories`: where a user's files lie by default
 
+// `show::output` escapes what it prints.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 mod cli;
 mod commands;
 mod directories;
@@ -25,6 +28,7 @@ use crate::cli::Cli;
 use crate::locate::known_nodes;
 use crate::service::{background, fstab};
 use crate::show::failure::{Failure, Report};
+use crate::show::output;
 
 /// The commit that the program was built from. It is empty if that is unknown.
 #[doc(hidden)]
@@ -35,7 +39,9 @@ fn raise_open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
     if let Err(error) = raised {
-        eprintln!("heliofs: cannot raise the limit on open files: {error}");
+        output::note(format_args!(
+            "heliofs: cannot raise the limit on open files: {error}"
+        ));
     }
 }
 

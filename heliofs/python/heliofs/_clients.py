@@ -4,17 +4,22 @@ fsspec creates a file system object for each thread. They share one client for e
 of options, because a client has a session and buffers.
 """
 
+import multiprocessing
 import os
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 from multiprocessing import util
 
-from ._native import Volume
+from ._files import Writer
+from ._native import Volume, end_sessions
 
 
 class Clients:
-    """Opens clients on first use, forgets them in a forked child, and closes them at exit."""
+    """Opens clients on first use, and forgets them in a forked child.
+
+    The extension module closes them after the interpreter has been finalized.
+    """
 
     def __init__(self) -> None:
         self._reset()
@@ -28,9 +33,20 @@ class Clients:
         self._close_at_exit()
 
     def _close_at_exit(self) -> None:
-        # Other clients would wait for the leases of a session that was not ended. Unlike atexit,
-        # this also runs in workers. With a negative priority, it runs after they are joined.
-        util.Finalize(None, self.close, exitpriority=-1)
+        # Unlike atexit, this also runs in workers. With a negative priority, it runs after the
+        # worker's own children are joined.
+        util.Finalize(None, self._close_in_worker, exitpriority=-1)
+
+    def _close_in_worker(self) -> None:
+        """A forked worker exits without finalizing the interpreter."""
+        if multiprocessing.parent_process() is None:
+            return
+        # Python 3.11 joins a worker's threads only after its finalizers.
+        threading._shutdown()  # type: ignore[attr-defined]
+        # The exit handlers of a spawned worker are still to come.
+        if not Writer.any_is_open():
+            self._open.clear()
+            end_sessions()
 
     def get(self, volume: str, options: str, connect: Callable[[], Volume]) -> Volume:
         key = (volume, options)

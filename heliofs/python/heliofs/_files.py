@@ -9,9 +9,12 @@ import os
 import sys
 import threading
 import warnings
-from typing import IO, TYPE_CHECKING
+import weakref
+from functools import partial
+from typing import IO, TYPE_CHECKING, Any, ClassVar
 
-from ._native import Sink, Source
+from ._native import OnDrop, Sink, Source
+from ._opener import Opener
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
@@ -73,14 +76,34 @@ class RawReader(io.RawIOBase):
 class Reader(io.BufferedReader):
     """A file that is open for reading."""
 
-    def __init__(self, path: str, source: Source) -> None:
+    def __init__(self, fs: Any, path: str, source: Source) -> None:
         super().__init__(RawReader(source), READ_BYTES)
+        self.fs = fs
         self.path = path
         self.size = source.size
+        self._ino = source.ino
+
+    def __reduce_ex__(self, protocol: object, /) -> tuple[Any, ...]:
+        return _reopen, (self.fs, self.path, self._ino, self.tell())
+
+
+def _reopen(fs: Any, path: str, ino: int, position: int) -> Reader:
+    reader: Reader = fs.open(path, "rb")
+    if reader._ino != ino:
+        reader.close()
+        raise OSError(errno.ESTALE, "the file was replaced after its reader was pickled", path)
+    reader.seek(position)
+    return reader
 
 
 class Writer(io.RawIOBase):
     """A file that is written from start to end. Except in mode "ab", it appears all at once."""
+
+    _all: ClassVar[weakref.WeakSet[Writer]] = weakref.WeakSet()
+    # A program may write and close a file during its exit, when this module's globals are gone.
+    _getpid = staticmethod(os.getpid)
+    _handled_exception = staticmethod(sys.exception)
+    _piece = WRITE_BYTES
 
     def __init__(self, path: str, mode: str, sink: Sink, autocommit: bool) -> None:
         self.path = path
@@ -93,11 +116,20 @@ class Writer(io.RawIOBase):
         self._process = os.getpid()
         # A handler of an exception may itself save a file.
         self._exception_at_open = sys.exception()
-        self._is_abandoned = False
         self._is_incomplete = False
+        self._opener = Opener()
+        # The cycle collector clears this before it calls `__del__`.
+        self._self = weakref.ref(self, id)
+        self._on_drop: OnDrop | None = None
+        self._is_wrapper_dropped = False
+        self._all.add(self)
+
+    @classmethod
+    def any_is_open(cls) -> bool:
+        return any(not it.closed and it._process == os.getpid() for it in list(cls._all))
 
     def _locked(self) -> threading.RLock:
-        if self._process != os.getpid():
+        if self._process != self._getpid():
             message = "the file was opened before this process was forked; open it again"
             raise OSError(errno.EBADF, message, self.path)
         return self._lock
@@ -125,13 +157,13 @@ class Writer(io.RawIOBase):
                 raise ValueError("I/O operation on closed file")
             sink = self._usable()
             self._is_incomplete = True
-            if len(self._buffer) + len(view) >= WRITE_BYTES:
+            if len(self._buffer) + len(view) >= self._piece:
                 self._drain(sink)
-            if len(view) < WRITE_BYTES:
+            if len(view) < self._piece:
                 self._buffer += view
             else:
-                for start in range(0, len(view), WRITE_BYTES):
-                    sink.write(view[start : start + WRITE_BYTES])
+                for start in range(0, len(view), self._piece):
+                    sink.write(view[start : start + self._piece])
             self._position += len(view)
             self._is_incomplete = False
         return len(view)
@@ -139,14 +171,23 @@ class Writer(io.RawIOBase):
     def _drain(self, sink: Sink) -> None:
         if self._buffer:
             sink.write(self._buffer)
-            self._buffer = bytearray()
+            self._buffer.clear()
 
     def flush(self) -> None:
         """Makes appended data durable. The other modes publish nothing before `close`."""
-        if self.mode == "ab" and self._sink is not None:
+        # `fsspec.open` flushes before it closes, and Ctrl-C must not wait for the cluster there.
+        if self.mode == "ab" and self._sink is not None and not self._is_interrupted():
             with self._locked():
                 self._drain(self._usable())
                 self._usable().sync()
+
+    def _exception(self) -> BaseException | None:
+        """The exception that is being handled, if it was raised after the file was opened."""
+        exception = self._handled_exception()
+        return None if exception is self._exception_at_open else exception
+
+    def _is_interrupted(self) -> bool:
+        return isinstance(self._exception(), KeyboardInterrupt)
 
     def commit(self) -> None:
         """Makes the file durable and visible, and closes it."""
@@ -164,30 +205,24 @@ class Writer(io.RawIOBase):
         """Closes the file without publishing it."""
         self._sink = None
         self._exception_at_open = None
+        if self._on_drop is not None:
+            self._on_drop.cancel()
         super().close()
 
     def close(self) -> None:
         """Commits the file. Because of an exception, it discards the file and raises that again."""
-        if self.closed:
+        if self._is_wrapper_dropped:
+            # What happens to the file depends on how it is closed or dropped itself.
+            self._is_wrapper_dropped = False
+        elif self.closed:
             return
-        # fsspec.open, pandas and text wrappers call close() instead of passing on __exit__.
-        exception = sys.exception()
-        if self._is_abandoned and self._process != os.getpid():
-            self.discard()
         elif self.mode == "ab":
-            try:
-                self.commit()
-            finally:
-                # A wrapper may still hold data, and its finalizer hides errors.
-                if self._is_abandoned:
-                    self._warn("was never closed, so its unflushed writes may be lost")
-        elif self._is_abandoned:
-            self.discard()
-            self._warn("was never closed, so its writes are discarded")
-        elif exception is not None and exception is not self._exception_at_open:
+            self._close_appended()
+        # fsspec.open, pandas and text wrappers call close() instead of passing on __exit__.
+        elif (exception := self._exception()) is not None:
             self.discard()
             if isinstance(exception, SILENT_EXCEPTIONS):
-                self._warn(f"was closed during {exception!r}, so its writes are discarded")
+                _warn(self.path, f"was closed during {exception!r}, so its writes are discarded")
             exception.add_note(f"The writes to helio://{self.path} were discarded.")
             # Returning would tell a caller who handles the exception that the file is stored.
             raise exception
@@ -196,16 +231,56 @@ class Writer(io.RawIOBase):
         else:
             super().close()
 
-    def _warn(self, message: str) -> None:
-        warnings.warn(f"helio://{self.path} {message}", RuntimeWarning, stacklevel=3)
+    def _close_appended(self) -> None:
+        if not self._is_interrupted():
+            self.commit()
+            return
+        with self._locked():
+            try:
+                sink = None if self._is_incomplete else self._sink
+                _close_promptly(self.path, sink, self._buffer)
+            finally:
+                self.discard()
 
     def _dealloc_warn(self, _wrapper: object) -> None:
         """The wrappers of the io module call this if the garbage collector is what closes them."""
-        self._is_abandoned = True
+        self._is_wrapper_dropped = True
 
     def __del__(self) -> None:
-        self._is_abandoned = True
-        self.close()
+        if self._sink is None or self._process != self._getpid():
+            return
+        is_stored = not self._is_incomplete and (self.mode == "ab" or self._is_handed_over())
+        # The rest waits until the file is freed, because another finalizer may yet use it.
+        sink = self._sink if is_stored else None
+        self._on_drop = OnDrop(partial(_dropped, self.path, self.mode, sink, self._buffer))
+
+    def _is_handed_over(self) -> bool:
+        """Whether the call that drops this file has finished writing it."""
+        return (
+            self._autocommit
+            and self._self() is not None
+            and self._exception() is None
+            and self._opener.is_in_later_call(sys._getframe(1).f_back)
+        )
+
+
+def _dropped(path: str, mode: str, sink: Sink | None, rest: bytearray, is_raising: bool) -> None:
+    if sink is None or (is_raising and mode != "ab"):
+        _warn(path, "was never closed, so its unflushed writes are discarded")
+    elif mode == "ab" and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+        _close_promptly(path, sink, rest)
+    else:
+        sink.write(rest)
+        sink.commit(mode == "xb")
+
+
+def _close_promptly(path: str, sink: Sink | None, rest: bytearray) -> None:
+    if sink is None or not sink.close_promptly(rest):
+        _warn(path, "was interrupted, so its unflushed writes may be lost")
+
+
+def _warn(path: str, message: str) -> None:
+    warnings.warn(f"helio://{path} {message}", RuntimeWarning, stacklevel=3)
 
 
 class CompressingWriter(io.RawIOBase):
@@ -215,6 +290,7 @@ class CompressingWriter(io.RawIOBase):
         self._compressor = compressor
         self._file = file
         self._position = 0
+        self._is_wrapper_dropped = False
 
     def writable(self) -> bool:
         return True
@@ -234,14 +310,21 @@ class CompressingWriter(io.RawIOBase):
             self._file.flush()
 
     def close(self) -> None:
-        if not self.closed:
+        if self._is_wrapper_dropped:
+            self._is_wrapper_dropped = False
+        elif not self.closed:
             with self._file:
                 super().close()
                 self._compressor.close()
 
-    def _dealloc_warn(self, wrapper: object) -> None:
-        self._file._dealloc_warn(wrapper)
+    def _dealloc_warn(self, _wrapper: object) -> None:
+        self._is_wrapper_dropped = True
 
     def __del__(self) -> None:
-        self._dealloc_warn(self)
-        self.close()
+        if not self._file.closed:
+            # Some compressors close their file, which must not count as the program's close.
+            self._file._dealloc_warn(self)
+            try:
+                self._compressor.close()
+            finally:
+                self._file._is_wrapper_dropped = False

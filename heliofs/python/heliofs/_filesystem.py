@@ -6,7 +6,6 @@ import errno
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from glob import has_magic
 from typing import IO, TYPE_CHECKING, Any, Literal, Unpack, cast, overload
@@ -18,19 +17,16 @@ from fsspec.core import get_compression
 
 from ._clients import CLIENTS
 from ._files import CompressingWriter, Reader, Writer
+from ._move import Place, copy_file, move
 from ._native import Volume
-from ._settings import Options, check, resolve
+from ._settings import Options, check, client_key, resolve
 from ._transaction import Transaction, reject_nesting
+from ._tree import Info, Walk, check_depth, raise_unless_missing, unless_missing
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
-Info = dict[str, Any]
 Bounds = Sequence[int | None] | int | None
-
-# Only these errors mean that nothing is there. fsspec's defaults take any error for that, so an
-# outage would look like a missing checkpoint or a smaller dataset.
-MISSING = (FileNotFoundError, NotADirectoryError)
 
 
 class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
@@ -48,9 +44,9 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         check(options)
         super().__init__()
         self._options = options
-        self._key = repr(sorted(options.items()))
+        self._key = client_key(options)
 
-    def _locate(self, path: str) -> tuple[Volume, str]:
+    def _locate(self, path: str) -> Place:
         """The client of the path's volume, and the path inside that volume."""
         parts = self._strip_protocol(path).split("/")
         count = 1 if parts[0].startswith("@") else 2
@@ -60,26 +56,28 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
             )
         volume = "/".join(parts[:count])
         client = CLIENTS.get(volume, self._key, lambda: self._connect(volume))
-        return client, "/" + "/".join(parts[count:])
+        return Place(client, "/" + "/".join(parts[count:]))
 
     def _connect(self, volume: str) -> Volume:
         try:
             return Volume(*resolve(volume, self._options))
-        except MISSING as error:
+        except (FileNotFoundError, NotADirectoryError) as error:
             # A missing volume or token file says nothing about the file that was asked for.
             raise OSError(errno.ENODEV, error.strerror) from None
 
     def info(self, path: str, **kwargs: Any) -> Info:
         """The attributes of what `path` leads to. They can briefly lag behind other clients."""
         client, inner = self._locate(path)
-        return {"name": self._strip_protocol(path), **client.stat(inner)}
+        info = {"name": self._strip_protocol(path), **client.lstat(inner), "islink": False}
+        if info["type"] == "link":
+            info.update(client.stat(inner), islink=True, destination=client.read_link(inner))
+        return info
 
     def _type(self, path: str, follow: bool = True) -> str | None:
         client, inner = self._locate(path)
-        try:
+        with unless_missing():
             return str((client.stat if follow else client.lstat)(inner)["type"])
-        except MISSING:
-            return None
+        return None
 
     def exists(self, path: str, **kwargs: Any) -> bool:
         return self._type(path) is not None
@@ -93,6 +91,9 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def isfile(self, path: str) -> bool:
         return self._type(path) == "file"
 
+    def islink(self, path: str) -> bool:
+        return self._type(path, follow=False) == "link"
+
     def created(self, path: str) -> datetime:
         return datetime.fromtimestamp(self.info(path)["created"], UTC)
 
@@ -100,15 +101,20 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
 
     @overload
-    def ls(self, path: str, detail: Literal[False] = False, **kwargs: Any) -> list[str]: ...
+    def ls(self, path: str, detail: Literal[False] | None = None, **kwargs: Any) -> list[str]: ...
     @overload
     def ls(self, path: str, detail: Literal[True], **kwargs: Any) -> list[Info]: ...
-    def ls(self, path: str, detail: bool = False, **kwargs: Any) -> list[str] | list[Info]:
-        """Lists a directory. A link to a file appears as a file, and any other as a "link"."""
+    def ls(self, path: str, detail: bool | None = None, **kwargs: Any) -> list[str] | list[Info]:
+        """Lists a directory, without the trash, the snapshots and unfinished copies.
+
+        A link to a file appears as a file, and any other as a "link".
+        """
         client, inner = self._locate(path)
         path = self._strip_protocol(path)
+        if detail is None:
+            detail = self._options.get("ls_detail", False)
         try:
-            listed = sorted(dict(client.read_dir(inner)).items())
+            listed = sorted(dict(client.read_dir(inner, False)).items())
         except NotADirectoryError:
             only = self.info(path)
             return [only] if detail else [path]
@@ -117,10 +123,10 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         entries = []
         for name, known in listed:
             # An entry may be removed during the listing.
-            with suppress(*MISSING):
-                info = known or client.lstat(f"{inner}/{name}")
+            with unless_missing():
+                info = {**(known or client.lstat(f"{inner}/{name}")), "islink": False}
                 if info["type"] == "link":
-                    info = _linked_file(client, f"{inner}/{name}") or info
+                    info.update(_describe_link(client, f"{inner}/{name}"))
                 entries.append({"name": f"{path}/{name}", **info})
         return entries
 
@@ -130,12 +136,38 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: int | None = None,
         topdown: bool = True,
         on_error: str | Callable[[OSError], object] | None = None,
+        follow_links: bool = False,
         **kwargs: Any,
     ) -> Iterator[tuple[str, Any, Any]]:
         """Like `os.walk`. By default it raises every error except that of a missing directory."""
-        yield from super().walk(
-            path, maxdepth, topdown, on_error or _raise_unless_missing, **kwargs
-        )
+
+        def handle(error: OSError) -> None:
+            if callable(on_error):
+                on_error(error)
+            elif on_error is None:
+                raise_unless_missing(error)
+            elif on_error == "raise":
+                raise error
+
+        check_depth(maxdepth)
+        walk = Walk(self, topdown, follow_links, handle)
+        yield from walk.levels(self._strip_protocol(path), maxdepth, kwargs.get("detail", False))
+
+    def find(
+        self,
+        path: str,
+        maxdepth: int | None = None,
+        withdirs: bool = False,
+        detail: bool = False,
+        **kwargs: Any,
+    ) -> Any:
+        """Lists a tree. With `withdirs`, it also enters links to directories.
+
+        That is how patterns, copies and pyarrow find their files, and they would otherwise miss a
+        linked partition without an error. A list of files alone is often passed to `rm`.
+        """
+        kwargs.setdefault("follow_links", withdirs)
+        return super().find(path, maxdepth, withdirs, detail, **kwargs)
 
     def mkdir(self, path: str, create_parents: bool = True, **kwargs: Any) -> None:
         client, inner = self._locate(path)
@@ -162,22 +194,40 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None
     ) -> None:
         """Removes files, and with `recursive` also directories. Links are not followed."""
-        if maxdepth is not None:
-            raise NotImplementedError("rm does not support maxdepth; use a glob pattern")
-        for each in reversed(self._matches(path)):
+        check_depth(maxdepth)
+        paths = self._matches(path, follow_links=False, maxdepth=maxdepth)
+        # A pattern or a listing may have found these paths through a link.
+        links = {it for it in _ancestors_among(paths) if self.islink(it)}
+        for each in reversed(paths):
+            if not links.isdisjoint(_ancestors(each)):
+                continue
             client, inner = self._locate(each)
-            if recursive and client.lstat(inner)["type"] == "directory":
+            if not recursive or client.lstat(inner)["type"] != "directory":
+                client.remove_file(inner)
+            elif maxdepth is None:
                 client.remove_dir_all(inner)
             else:
-                client.remove_file(inner)
+                self._empty(each, maxdepth, self.rm_file)
 
-    def _matches(self, path: str | list[str]) -> list[str]:
+    def _empty(self, top: str, maxdepth: int, remove: Callable[[str], None]) -> None:
+        """Removes the files down to `maxdepth`, and the directories that are then empty."""
+        found = self.find(top, maxdepth, withdirs=True, detail=True, follow_links=False)
+        for name, info in sorted(found.items(), reverse=True):
+            if info["type"] != "directory":
+                remove(name)
+            elif not self.ls(name, detail=False):
+                self.rmdir(name)
+
+    def _matches(self, path: str | list[str], **kwargs: Any) -> list[str]:
         """Expands patterns. The name of an existing file, such as `a[1]`, means only that file."""
         found: set[str] = set()
         for each in map(self._strip_protocol, path if isinstance(path, list | tuple) else [path]):
-            found.update(
-                self.expand_path(each) if has_magic(each) and not self.lexists(each) else [each]
-            )
+            if not has_magic(each) or self.lexists(each):
+                found.add(each)
+            elif matches := self.glob(each, **kwargs):
+                found.update(matches)
+            else:
+                raise FileNotFoundError(errno.ENOENT, "nothing matches the pattern", each)
         return sorted(found)
 
     def mv(
@@ -188,19 +238,19 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: int | None = None,
         **kwargs: Any,
     ) -> None:
-        """Renames like the `mv` command. Each rename is atomic, and stays inside one volume."""
-        if maxdepth is not None:
-            raise NotImplementedError("mv does not support maxdepth; use a glob pattern")
+        """Moves like the `mv` command. Each target appears atomically, unless `maxdepth` is set."""
+        check_depth(maxdepth)
         if isinstance(path2, list):
             sources, targets = path1 if isinstance(path1, list) else [path1], path2
         else:
-            sources, target = self._matches(path1), self._strip_protocol(path2)
+            sources = self._matches(path1, follow_links=False, maxdepth=maxdepth)
+            target = self._strip_protocol(path2)
             if sources == [target] and self.lexists(target):
                 return
             if (
                 sources != [self._strip_protocol(path1)]
-                or str(path2).endswith("/")
                 or self.isdir(target)
+                or (str(path2).endswith("/") and not self.isdir(sources[0]))
             ):
                 targets = [f"{target}/{os.path.basename(source)}" for source in sources]
             else:
@@ -212,29 +262,41 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if len(set(targets)) != len(sources) or len(targets) != len(sources):
             raise ValueError("each source needs a target of its own")
         for source, target in zip(sources, targets, strict=True):
-            (client, old), (other, new) = self._locate(source), self._locate(target)
-            if client is not other:
-                raise OSError(errno.EXDEV, "cannot rename between volumes", source, None, target)
-            # Without a source, the target's parents must not be created.
-            client.lstat(old)
-            client.rename(old, new)
+            self._move(source, target, maxdepth)
+
+    def _move(self, source: str, target: str, maxdepth: int | None = None) -> None:
+        old = self._locate(source)
+        # Without a source, the target's parents must not be created.
+        if old.client.lstat(old.path)["type"] != "directory" or maxdepth is None:
+            move(old, self._locate(target))
+        else:
+            self.makedirs(target, exist_ok=True)
+            self._empty(source, maxdepth, lambda it: self._move(it, target + it[len(source) :]))
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
-        """Copies a file. Inside a volume it shares the stored data, and is not atomic."""
-        (client, source), (other, target) = self._locate(path1), self._locate(path2)
-        if client.stat(source)["type"] == "directory":
-            other.create_dir_all(target)
-        elif client is other:
-            client.copy(source, target)
-        else:
-            with self.open(path2, "wb") as file:
-                self.get_file(path1, file)
+        """Copies a file atomically. Inside a volume it shares the stored data."""
+        source, target = self._locate(path1), self._locate(path2)
+        is_directory = source.client.stat(source.path)["type"] == "directory"
+        try:
+            if is_directory:
+                target.client.create_dir_all(target.path)
+            elif self._intrans and source.client is not target.client:
+                with self.open(path2, "wb") as file:
+                    self.get_file(path1, file)
+            else:
+                copy_file(source, target)
+        except FileNotFoundError as error:
+            if not self.exists(path1):
+                raise
+            # A recursive `copy` would take that error for a source that is gone, and go on.
+            message = "a directory above the target is missing, or is a dangling link"
+            raise OSError(errno.ENOTDIR, message, path2) from error
 
     def put_file(
         self,
         lpath: str,
         rpath: str,
-        callback: Callback = DEFAULT_CALLBACK,
+        callback: Callback | None = DEFAULT_CALLBACK,
         mode: str = "overwrite",
         **kwargs: Any,
     ) -> None:
@@ -242,20 +304,31 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if os.path.isdir(lpath):
             self.makedirs(rpath, exist_ok=True)
             return
+        callback = Callback.as_callback(callback)
         with open(lpath, "rb") as source, self.open(rpath, _file_mode(mode), **kwargs) as target:
             callback.set_size(os.fstat(source.fileno()).st_size)
             while data := source.read(self.blocksize):
                 callback.relative_update(target.write(data))
 
     def symlink(self, target: str, path: str) -> None:
-        """Creates a link at `path`. `target` is relative to the link or to the volume's root."""
+        """Creates a link at `path`. `target` is a URL, or relative to the link or to the root."""
         client, inner = self._locate(path)
+        target, link = os.fspath(target), self._strip_protocol(path)
+        volume = link.removesuffix(inner)
+        if (stripped := self._strip_protocol(target) + "/").startswith(volume + "/"):
+            target = os.path.relpath(stripped.removeprefix(volume), os.path.dirname(inner))
         client.symlink(target, inner)
+
+    def chmod(self, path: str, mode: int) -> None:
+        client, inner = self._locate(path)
+        client.chmod(inner, mode)
 
     def touch(self, path: str, truncate: bool = True, **kwargs: Any) -> None:
         try:
             self.pipe_file(path, b"", "overwrite" if truncate else "create")
-        except FileExistsError:
+        except (FileExistsError, IsADirectoryError):
+            if truncate:
+                raise
             client, inner = self._locate(path)
             client.touch(inner)
 
@@ -283,7 +356,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError("an append cannot be part of a transaction")
         client, inner = self._locate(path)
         if mode == "rb":
-            return Reader(path, client.open(inner))
+            return Reader(self, path, client.open(inner))
         if self._intrans:
             self.transaction.check_process()
         if mode == "xb" and self.lexists(path):
@@ -336,7 +409,9 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         paths = self._matches(path)
         if recursive:
             paths = [
-                file for top in paths for file in (self.find(top) if self.isdir(top) else [top])
+                file
+                for top in paths
+                for file in (self.find(top, follow_links=True) if self.isdir(top) else [top])
             ]
         if paths == [self._strip_protocol(path)]:
             return self.cat_file(paths[0], **kwargs)
@@ -402,17 +477,19 @@ def _file_mode(mode: str) -> str:
     return "xb" if mode == "create" else "wb"
 
 
-def _raise_unless_missing(error: OSError) -> None:
-    if not isinstance(error, MISSING):
-        raise error
+def _ancestors(path: str) -> Iterator[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
 
 
-def _linked_file(client: Volume, link: str) -> Info | None:
-    """Links to directories are not followed, because a walk could then run in a circle."""
-    try:
-        info = client.stat(link)
-    except OSError as error:
-        if error.errno != errno.ELOOP:
-            _raise_unless_missing(error)
-        return None
-    return info if info["type"] == "file" else None
+def _ancestors_among(paths: list[str]) -> set[str]:
+    return {above for path in paths for above in _ancestors(path)}.intersection(paths)
+
+
+def _describe_link(client: Volume, link: str) -> Info:
+    """A link to a directory keeps its type, so that programs which recurse do not enter it."""
+    info: Info = {"islink": True, "destination": client.read_link(link)}
+    with unless_missing():
+        if (target := client.stat(link))["type"] == "file":
+            info.update(target)
+    return info

@@ -33,14 +33,32 @@ class Options(TypedDict, total=False):
     background_jobs: bool
     buffer_size: int
     io_timeout: float
-    umask: int
+    umask: int | None
+    ls_detail: bool
+
+
+# Programs pass these to any file system. The client keeps its own caches valid.
+GENERIC = {
+    "add_aliases",
+    "add_docs",
+    "asynchronous",
+    "auto_mkdir",
+    "listings_expiry_time",
+    "loop",
+    "max_paths",
+    "use_listings_cache",
+}
+
+
+def client_key(options: Options) -> str:
+    """File systems with equal keys share their clients."""
+    ignored = GENERIC | {"ls_detail"}
+    return repr(sorted(it for it in options.items() if it[0] not in ignored))
 
 
 def check(options: Options) -> None:
     """Rejects mistakes that would otherwise go unnoticed, such as a misspelled `tls_ca`."""
-    # Programs pass these to any file system. The client keeps its own caches valid.
-    generic = {"use_listings_cache", "listings_expiry_time", "max_paths", "auto_mkdir"}
-    if unknown := sorted(options.keys() - Options.__optional_keys__ - generic):
+    if unknown := sorted(options.keys() - Options.__optional_keys__ - GENERIC):
         known = ", ".join(Options.__annotations__)
         raise TypeError(f"unknown option {unknown[0]!r}; the options are {known}")
     if options.get("mirror_read", "latest") not in ("latest", "complete"):
@@ -79,7 +97,7 @@ def resolve(volume: str, options: Options) -> tuple[str, dict[str, Any]]:
         "background_jobs": options.get("background_jobs", False),
         "buffer_size": options.get("buffer_size", 64 << 20),
         "io_timeout": timedelta(seconds=options.get("io_timeout", 30)),
-        "umask": options.get("umask", 0o022),
+        "umask": options.get("umask"),
     }
 
 

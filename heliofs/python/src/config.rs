@@ -24,7 +24,8 @@ pub(crate) struct Settings {
     background_jobs: bool,
     buffer_size: u64,
     io_timeout: Duration,
-    umask: u32,
+    /// `None`: that of the process at the time of each call.
+    pub(crate) umask: Option<u32>,
 }
 
 #[derive(FromPyObject)]
@@ -79,7 +80,7 @@ impl Settings {
         config.background_jobs = self.background_jobs;
         config.buffer_size = self.buffer_size;
         config.io_timeout = self.io_timeout;
-        config.umask = self.umask;
+        config.umask = self.umask.unwrap_or(config.umask);
         Ok(config)
     }
 }

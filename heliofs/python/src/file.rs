@@ -5,8 +5,9 @@ use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PySlice};
 
+use crate::error::os_error;
 use crate::fork::Owned;
-use crate::runtime::call;
+use crate::runtime::{GRACE, call, note_interruption, wait};
 
 /// The most that is held outside both the caller's memory and the client's buffers.
 pub(crate) const PIECE_BYTES: usize = 4 << 20;
@@ -17,6 +18,8 @@ pub(crate) struct Source {
     pub(crate) file: Owned<File>,
     #[pyo3(get)]
     pub(crate) size: u64,
+    #[pyo3(get)]
+    pub(crate) ino: u64,
 }
 
 #[pymethods]
@@ -100,5 +103,56 @@ impl Sink {
             Destination::Replace(file) => call(py, file.commit()),
             Destination::Append(file) => call(py, file.close()),
         }
+    }
+
+    /// Appends `data` and closes the file after Ctrl-C. Returns whether that has ended in time.
+    fn close_promptly(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<bool> {
+        let (Destination::Append(file), data) = (self.destination.take()?, data.to_vec(py)?) else {
+            return Ok(false);
+        };
+        note_interruption();
+        let close = async move {
+            file.append(data).await?;
+            file.close().await
+        };
+        match wait(py, async { tokio::time::timeout(GRACE, close).await })? {
+            Ok(closed) => closed.map(|()| true).map_err(os_error),
+            Err(_) => Ok(false),
+        }
+    }
+}
+
+/// Calls a function when it is freed, and tells it whether an exception is propagating. Python
+/// hides that from `__del__`.
+#[pyclass(module = "heliofs._native")]
+pub(crate) struct OnDrop(Option<Py<PyAny>>);
+
+#[pymethods]
+impl OnDrop {
+    #[new]
+    fn new(function: Py<PyAny>) -> Self {
+        Self(Some(function))
+    }
+
+    fn cancel(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for OnDrop {
+    fn drop(&mut self) {
+        let Some(function) = self.0.take() else {
+            return;
+        };
+        Python::attach(|py| {
+            let propagating = PyErr::take(py);
+            if let Err(error) = function.call1(py, (propagating.is_some(),)) {
+                error.write_unraisable(py, Some(function.bind(py)));
+            }
+            function.drop_ref(py);
+            if let Some(exception) = propagating {
+                exception.restore(py);
+            }
+        });
     }
 }

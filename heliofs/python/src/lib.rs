@@ -4,9 +4,11 @@
 
 mod config;
 mod error;
+mod exit;
 mod file;
 mod fork;
 mod runtime;
+mod umask;
 mod volume;
 mod whole;
 
@@ -25,8 +27,12 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     if logging.try_init().is_ok() {
         fork::install_handlers()?;
     }
+    exit::install_handler(module.py())?;
+    module.add_function(wrap_pyfunction!(exit::end_sessions, module)?)?;
+    module.add("REPLACE_PREFIX", heliofs_proto::names::REPLACE_PREFIX)?;
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<volume::Volume>()?;
     module.add_class::<file::Source>()?;
+    module.add_class::<file::OnDrop>()?;
     module.add_class::<file::Sink>()
 }

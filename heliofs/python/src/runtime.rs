@@ -1,6 +1,7 @@
 //! The runtime of this process, and waiting for it without the GIL.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use heliofs_proto::process::PerProcess;
@@ -15,6 +16,20 @@ pub(crate) const THREADS: usize = 2;
 
 /// Python runs a signal's handler only when it is asked to. A person does not notice this delay.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a program that was interrupted waits for its cleanup. The cluster may be unreachable.
+pub(crate) const GRACE: Duration = Duration::from_secs(2);
+
+static INTERRUPTED: PerProcess<AtomicBool> = PerProcess::lazy();
+
+/// Whether a signal has ever ended a wait in this process.
+pub(crate) fn was_interrupted() -> bool {
+    INTERRUPTED.load(Ordering::Relaxed)
+}
+
+pub(crate) fn note_interruption() {
+    INTERRUPTED.store(true, Ordering::Relaxed);
+}
 
 static RUNTIME: PerProcess<OnceLock<Runtime>> = PerProcess::lazy();
 
@@ -42,7 +57,7 @@ fn start() -> PyResult<&'static Runtime> {
 pub(crate) fn wait<T: Send>(py: Python<'_>, future: impl Future<Output = T> + Send) -> PyResult<T> {
     let (runtime, mut future) = (start()?, Box::pin(future));
     loop {
-        py.check_signals()?;
+        py.check_signals().inspect_err(|_| note_interruption())?;
         let turn = async { timeout(SIGNAL_INTERVAL, &mut future).await };
         if let Ok(output) = py.detach(|| runtime.block_on(turn)) {
             return Ok(output);

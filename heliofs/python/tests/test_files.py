@@ -2,6 +2,7 @@
 
 import errno
 import os
+import pickle
 import re
 import signal
 import threading
@@ -59,13 +60,6 @@ def test_a_handler_can_save_a_file_and_close_never_discards_silently(fs, root):
     assert fs.ls(root) == [f"{root}/committed", f"{root}/saved"]
 
 
-@pytest.mark.parametrize(("mode", "data"), [("wb", b"half"), ("w", "half")])
-def test_the_garbage_collector_publishes_nothing(fs, root, mode, data):
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        fs.open(f"{root}/a", mode).write(data)
-    assert fs.ls(root) == []
-
-
 def test_only_one_of_two_exclusive_writers_succeeds(fs, other, root):
     first, second = fs.open(f"{root}/a", "xb"), other.open(f"{root}/a", "xb")
     first.write(b"first")
@@ -98,8 +92,7 @@ def test_an_append_is_stored_by_flush_and_by_the_garbage_collector(fs, other, ro
     print("first", file=file, flush=True)
     assert other.cat(f"{root}/log") == b"first\n"
     file.write("second")
-    with pytest.warns(RuntimeWarning, match="never closed"):
-        del file
+    del file
     assert other.cat(f"{root}/log") == b"first\nsecond"
 
 
@@ -215,3 +208,43 @@ def test_ctrl_c_ends_a_blocked_close_which_cannot_overwrite_the_retry(fs, other,
     fs.pipe(f"{root}/a", b"retry")
     fs.disconnect()
     assert other.cat(root, recursive=True) == {f"{root}/a": b"retry"}
+
+
+def test_a_pickled_reader_continues_in_the_same_version(fs, root):
+    fs.pipe(f"{root}/a", b"0123456789")
+    with fs.open(f"{root}/a") as reader:
+        reader.read(4)
+        pickled = pickle.dumps(reader)
+    assert pickle.loads(pickled).read() == b"456789"
+    fs.pipe(f"{root}/a", b"another version")
+    with pytest.raises(OSError, match="replaced"):
+        pickle.loads(pickled)
+
+
+@pytest.mark.parametrize("length", [1, 1 << 20])
+def test_the_umask_at_open_applies_unless_a_file_is_replaced(fs, root, length):
+    def mode(name):
+        return fs.info(f"{root}/{name}")["mode"] & 0o777
+
+    previous = os.umask(0o077)
+    try:
+        file = fs.open(f"{root}/private/a", "wb")
+        os.umask(0o002)
+        with file:
+            file.write(DATA[:length])
+        fs.pipe(f"{root}/shared", DATA[:length])
+        fs.pipe(f"{root}/private/a", DATA[:length])
+        fs.cp_file(f"{root}/shared", f"{root}/private/a")
+        type(fs)(umask=0o027).pipe(f"{root}/option", DATA[:length])
+    finally:
+        os.umask(previous)
+    names = ["private", "private/a", "shared", "option"]
+    assert list(map(mode, names)) == [0o700, 0o600, 0o664, 0o640]
+
+
+def test_a_copy_replaces_its_target_atomically(fs, other, root):
+    fs.pipe({f"{root}/a": DATA, f"{root}/b": b"old"})
+    with other.open(f"{root}/b") as reader:
+        fs.cp_file(f"{root}/a", f"{root}/b")
+        assert reader.read() == b"old"
+    assert other.cat(f"{root}/b") == DATA

@@ -106,3 +106,60 @@ def test_a_mirror_shows_what_a_consistency_token_covers(fs, cluster, volume, tmp
         with pytest.raises(OSError):
             fs.wait_for(copy, "nonsense")
         fs.disconnect()
+
+
+def test_patterns_reach_the_trash_and_the_snapshots_only_by_name(fs, cluster):
+    root = cluster.format("versions", "--trash-days", "1")
+    for version in (b"draft", b"final"):
+        fs.pipe(f"{root}/sales/day.csv", version)
+    heliofs("snapshot", "create", f"helio://{root}", "/sales", "--name", "one")
+    fs.pipe(f"{root}/sales/.heliofs-clone-1/day.csv", b"unfinished")
+    assert fs.cat(f"{root}/**/*.csv") == {f"{root}/sales/day.csv": b"final"}
+    assert fs.cat(f"{root}/.snapshots/*/*.csv") == {f"{root}/.snapshots/one/day.csv": b"final"}
+    fs.rm(f"{root}/*", recursive=True)
+    assert fs.ls(root) == []
+    assert {b"draft", b"final"} <= set(fs.cat(f"{root}/.trash", recursive=True).values())
+
+
+def test_patterns_and_copies_enter_linked_directories_and_removals_do_not(fs, root):
+    fs.pipe({f"{root}/sales/2025/a.csv": b"new", f"{root}/archive/2024/a.csv": b"old"})
+    fs.symlink(f"helio://{root}/archive/2024", f"{root}/sales/2024")
+    fs.symlink("..", f"{root}/sales/2025/circle")
+    assert list(fs.cat(f"{root}/sales/**/*.csv").values()) == [b"old", b"new"]
+    fs.copy(f"{root}/sales", f"{root}/copy", recursive=True)
+    assert fs.cat(f"{root}/copy/2024/a.csv") == b"old"
+    fs.mv(f"{root}/sales/*/*.csv", f"{root}/moved")
+    fs.rm(fs.find(f"{root}/sales", withdirs=True), recursive=True)
+    assert fs.cat(f"{root}/archive/2024/a.csv") == b"old"
+
+
+def test_maxdepth_limits_what_is_moved_and_removed(fs, root):
+    fs.pipe({f"{root}/a/{name}": b"x" for name in ("1", "b/2", "b/c/3", "d/4")})
+    fs.mv(f"{root}/a", f"{root}/z", recursive=True, maxdepth=1)
+    fs.rm(f"{root}/a", recursive=True, maxdepth=2)
+    assert fs.find(root) == [f"{root}/a/b/c/3", f"{root}/z/1"]
+    assert not fs.exists(f"{root}/a/d")
+
+
+def test_a_tree_moves_into_a_quota_or_another_volume_whole_or_not_at_all(fs, cluster, root):
+    volume = cluster.format("teams", "--trash-days", "0")
+    for team, capacity in (("small", "1M"), ("large", "1G")):
+        fs.mkdir(f"{volume}/{team}")
+        heliofs("quota", "set", f"helio://{volume}", "--path", f"/{team}", "--capacity", capacity)
+    wait_until(lambda: heliofs("quota", "list", f"helio://{volume}").count("ready") == 2)
+    data, source = os.urandom(5 << 20), f"{volume}/run"
+    fs.pipe({f"{source}/a": b"a", f"{source}/private/b": data})
+    fs.chmod(f"{source}/private", 0o700)
+    fs.symlink("a", f"{source}/link")
+    modified = fs.modified(f"{source}/a")
+    with pytest.raises(OSError) as caught:
+        fs.mv(source, f"{volume}/small")
+    assert caught.value.errno == errno.EDQUOT
+    fs.rmdir(f"{volume}/small")
+    for target in (f"{volume}/large/run", f"{root}/run"):
+        fs.mv(f"{source}/", f"{target}/")
+        assert not fs.exists(source)
+        assert list(fs.cat(target, recursive=True).values()) == [b"a", b"a", data]
+        assert fs.info(f"{target}/private")["mode"] & 0o777 == 0o700
+        assert (fs.modified(f"{target}/a"), fs.islink(f"{target}/link")) == (modified, True)
+        source = target

@@ -2,6 +2,8 @@
 
 import zipfile
 
+import dask.dataframe as dd
+import duckdb
 import fsspec
 import numpy as np
 import pandas as pd
@@ -9,6 +11,8 @@ import pyarrow as pa
 import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 import pytest
+import xarray as xr
+import zarr
 
 FRAME = pd.DataFrame({"part": np.arange(30_000) % 3, "value": np.arange(30_000)})
 
@@ -51,3 +55,46 @@ def test_numpy_and_zipfile_use_the_files(root):
         archive.writestr("member", "text")
     with fsspec.open(f"zip://member::helio://{root}/a.zip") as file:
         assert file.read() == b"text"
+
+
+def with_zarr(url, frame):
+    zarr.open(url, mode="w", shape=len(frame), chunks=1000, dtype="i8")[:] = frame["value"]
+    return zarr.open(url, mode="r")[:]
+
+
+def with_xarray(url, frame):
+    frame.to_xarray().chunk(1000).to_zarr(url, mode="w", consolidated=False)
+    return xr.open_zarr(url, consolidated=False)["value"].values
+
+
+def with_duckdb(url, frame):
+    with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
+        database.register_filesystem(fsspec.filesystem("helio", ls_detail=True))
+        database.execute(f"copy frame to '{url}' (format parquet, partition_by part, overwrite)")
+        return database.execute(f"select value from '{url}/**/*.parquet'").df()["value"]
+
+
+def with_pyarrow(url, frame):
+    fs, path = fsspec.url_to_fs(url)
+    options = {"format": "parquet", "filesystem": fs, "existing_data_behavior": "delete_matching"}
+    ds.write_dataset(pa.table(frame), path, partitioning=["part"], **options)
+    return ds.dataset(path, filesystem=fs).to_table()["value"].to_pylist()
+
+
+def with_dask(url, frame):
+    dd.from_pandas(frame, chunksize=1000).to_parquet(url, partition_on="part", overwrite=True)
+    return dd.read_parquet(url)["value"].compute()
+
+
+@pytest.mark.parametrize("store", [with_zarr, with_xarray, with_duckdb, with_pyarrow, with_dask])
+def test_a_partitioned_dataset_is_written_overwritten_and_read(root, store):
+    for frame in (FRAME[:4000], FRAME[5000:7000].reset_index(drop=True)):
+        assert sorted(store(f"helio://{root}/dataset", frame)) == list(frame["value"])
+
+
+def test_a_dataset_includes_a_partition_that_is_a_link(fs, root):
+    for path in ("sales/year=2025", "archive/2024"):
+        FRAME.to_parquet(f"helio://{root}/{path}/part.parquet")
+    fs.symlink("../archive/2024", f"{root}/sales/year=2024")
+    assert ds.dataset(f"{root}/sales", filesystem=fs).count_rows() == 2 * len(FRAME)
+    assert len(dd.read_parquet(f"helio://{root}/sales/*/*.parquet")) == 2 * len(FRAME)

@@ -92,13 +92,25 @@ def test_inherited_files_fail_in_the_child_and_still_work_in_the_parent(fs, root
 def test_a_worker_ends_its_session(fs, cluster, method):
     url = "helio://" + cluster.format(method)
     finish(start(method, fs.touch, f"{url}/a"))
-    # The leader closes the stream before the session's end has committed.
     wait_until(lambda: "(library)" not in heliofs("status", url, "--json"))
     for log in cluster.directory.glob("*.log"):
         for line in log.read_text().splitlines():
             assert not ("unresponsive for too long" in line and f'volume="{method}"' in line)
     assert fs.exists(f"{url}/a")
     assert "(library)" in heliofs("status", url, "--json")
+
+
+def test_the_killed_workers_of_a_pool_leave_the_volume_healthy(fs, cluster):
+    url = "helio://" + cluster.format("pool")
+    with multiprocessing.get_context("spawn").Pool(2) as pool:
+        pool.map(fs.touch, [f"{url}/{number}" for number in range(8)])
+
+    def has_been_silent():
+        status = json.loads(heliofs("status", url, "--json"))
+        assert "is silent" not in json.dumps(status)
+        return all(it["silent_ms"] > 11_000 for it in status["mounts"] if it["volume"] == "pool")
+
+    wait_until(has_been_silent)
 
 
 @pytest.fixture

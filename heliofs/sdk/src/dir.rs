@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use heliofs_proto::names::is_internal;
 use heliofs_vfs::fs::dir::Listed;
 
 use crate::driver::{Driver, Effect};
@@ -28,12 +29,14 @@ pub struct ReadDir {
     /// The cookie of the last entry that was fetched.
     after: u64,
     with_metadata: bool,
+    is_volume_root: bool,
 }
 
 impl ReadDir {
     pub(crate) fn new(driver: Arc<Driver>, path: PathBuf, ino: u64, with_metadata: bool) -> Self {
         Self {
             handle: driver.context.fs.open_dir(ino),
+            is_volume_root: driver.context.is_volume_root(ino),
             driver,
             path,
             page: VecDeque::new(),
@@ -65,6 +68,7 @@ impl ReadDir {
         Ok(self.page.pop_front().map(|listed| DirEntry {
             path: self.path.join(OsStr::from_bytes(&listed.name)),
             ino: listed.ino,
+            is_internal: is_internal(&listed.name, self.is_volume_root),
             file_type: FileType::of(listed.kind),
             metadata: listed.entry.map(|entry| Metadata(entry.attr)),
         }))
@@ -92,6 +96,7 @@ impl fmt::Debug for ReadDir {
 pub struct DirEntry {
     path: PathBuf,
     ino: u64,
+    is_internal: bool,
     file_type: FileType,
     metadata: Option<Metadata>,
 }
@@ -117,6 +122,12 @@ impl DirEntry {
     /// is not followed.
     pub fn metadata(&self) -> Option<Metadata> {
         self.metadata
+    }
+
+    /// Whether the entry belongs to heliofs itself: the trash, the snapshots, or an unfinished
+    /// upload or copy. A program that walks a tree should skip it, as the other clients do.
+    pub fn is_internal(&self) -> bool {
+        self.is_internal
     }
 
     /// The inode number.

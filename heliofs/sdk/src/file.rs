@@ -2,6 +2,7 @@
 
 pub(crate) mod deferring;
 pub(crate) mod lock;
+pub(crate) mod publish;
 pub(crate) mod put;
 pub(crate) mod replacement;
 pub(crate) mod whole;
@@ -175,10 +176,10 @@ pub struct File {
 }
 
 /// The part of a file that its tasks hold.
-struct Open {
+pub(crate) struct Open {
     cx: Context,
     path: PathBuf,
-    handle: Handle,
+    pub(crate) handle: Handle,
     /// Its number among the volume's unflushed files.
     id: u64,
     is_writable: bool,
@@ -200,7 +201,7 @@ impl File {
         Self::of(driver, open)
     }
 
-    fn of(driver: Arc<Driver>, open: Open) -> Self {
+    pub(crate) fn of(driver: Arc<Driver>, open: Open) -> Self {
         Self {
             open: Arc::new(open),
             driver,
@@ -431,7 +432,7 @@ impl Open {
         loss.unwrap_or_else(|| effect.error(errno))
     }
 
-    fn file(&self) -> FsResult<Arc<FileHandle>> {
+    pub(crate) fn file(&self) -> FsResult<Arc<FileHandle>> {
         self.cx.fs.file(self.handle.number)
     }
 

@@ -10,6 +10,7 @@ pub mod copying;
 pub mod health;
 mod key;
 pub mod mount_options;
+pub mod python;
 pub mod readdress;
 pub mod regions;
 mod target;

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{Attr, FileKind, FsError};
 use heliofs_vfs::fs::attr::{AttrChange, SetTime};
 use heliofs_vfs::fs::dir::Listed;
@@ -14,6 +15,11 @@ use crate::driver::Context;
 use crate::resolve::{Follow, check, resolve};
 
 impl Context {
+    /// Whether this is the root of the whole volume, and not only that of a directory token.
+    pub(crate) fn is_volume_root(&self, ino: u64) -> bool {
+        ino == Ino::ROOT.0 && self.fs.session().welcome().directory == 0
+    }
+
     pub(crate) async fn stat(&self, path: &Bytes, follow: Follow) -> FsResult<Attr> {
         resolve(&self.fs, path, follow).await?.existing()
     }

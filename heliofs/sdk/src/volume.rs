@@ -37,6 +37,8 @@ use crate::resolve::{Follow, bytes_of, retry_stale};
 #[derive(Clone)]
 pub struct Volume {
     pub(crate) driver: Arc<Driver>,
+    /// Overrides [`Config::umask`].
+    pub(crate) umask: Option<u32>,
 }
 
 impl Volume {
@@ -111,15 +113,17 @@ impl Volume {
     }
 
     /// Starts a new file that atomically takes the place of what `path` leads to when you commit
-    /// it. It gets the permission bits of an existing file, but not its owner or its ACL.
+    /// it. It gets the owner, group, permissions and ACL of the file that it replaces. Other hard
+    /// links keep the former file.
     ///
     /// # Errors
     ///
     /// As for [`Volume::create`]. Below feature version 13, it fails with `EOPNOTSUPP`.
     pub async fn replace(&self, path: impl AsRef<Path>) -> Result<Replacement> {
         let (driver, owned) = (Arc::clone(&self.driver), path.as_ref().to_owned());
-        let create =
-            move |_: Context, _: Bytes| Replacement::create(Arc::clone(&driver), owned.clone());
+        let create = move |cx: Context, _: Bytes| {
+            Replacement::create(Arc::clone(&driver), cx, owned.clone())
+        };
         self.run("replace", path.as_ref(), Effect::Changes, create)
             .await
     }
@@ -135,7 +139,8 @@ impl Volume {
             exclusive: false,
             existed: false,
         };
-        replace_with(&self.driver, path.as_ref().to_owned(), data.into(), intent).await
+        let path = path.as_ref().to_owned();
+        replace_with(&self.driver, self.context(), path, data.into(), intent).await
     }
 
     /// Opens an existing file for reading.
@@ -347,6 +352,12 @@ impl Volume {
         self.driver.client().metrics()
     }
 
+    fn context(&self) -> Context {
+        let mut cx = self.driver.context.clone();
+        cx.umask = self.umask.unwrap_or(cx.umask);
+        cx
+    }
+
     async fn list(&self, path: &Path, with_metadata: bool) -> Result<ReadDir> {
         let find = |cx: Context, path| async move { cx.directory(&path).await };
         let ino = self.run("list", path, Effect::Reads, find).await?;
@@ -355,7 +366,7 @@ impl Volume {
     }
 
     /// `write` gets the number under which its file counts as unflushed until the caller has the result.
-    async fn write_whole<T, F>(
+    pub(crate) async fn write_whole<T, F>(
         &self,
         doing: String,
         write: impl FnOnce(Context, u64) -> F,
@@ -365,7 +376,7 @@ impl Volume {
         F: Future<Output = Result<T>> + Send + 'static,
     {
         self.driver.check_process()?;
-        let cx = &self.driver.context;
+        let cx = self.context();
         let id = cx.unflushed.new_id();
         let pending = self
             .driver
@@ -382,7 +393,7 @@ impl Volume {
             .map(Metadata)
     }
 
-    async fn run<T, F>(
+    pub(crate) async fn run<T, F>(
         &self,
         verb: &str,
         path: &Path,
@@ -394,7 +405,7 @@ impl Volume {
         F: Future<Output = FsResult<T>> + Send + 'static,
     {
         let doing = format!("{verb} {}", path.display());
-        let (cx, path) = (self.driver.context.clone(), bytes_of(path));
+        let (cx, path) = (self.context(), bytes_of(path));
         let operation = async move {
             let result = retry_stale(|| attempt(cx.clone(), path.clone())).await;
             result.map_err(|errno| effect.error(errno))
@@ -437,6 +448,7 @@ pub fn open_volume(
         let client = attached.await?.start().await?;
         Ok(Volume {
             driver: Arc::new(Driver::new(client, &config)),
+            umask: None,
         })
     })
 }

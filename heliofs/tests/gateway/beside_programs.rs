@@ -49,14 +49,16 @@ fn new_metadata_leaves_the_file_that_a_program_writes_to() {
         "x-amz-meta-new: y",
     ];
     assert_eq!(gateway.ask("PUT", "bucket/log", &describe).0, 200);
-    log.write_all(b"two").unwrap();
-    drop(log);
     let (_, answer) = gateway.ask("GET", "bucket/log", &[]);
-    assert!(answer.ends_with("one two"), "{answer}");
     assert!(
         answer.contains("x-amz-meta-new: y") && !answer.contains("meta-old"),
         "{answer}"
     );
+    log.write_all(b"two").unwrap();
+    drop(log);
+    let (_, answer) = gateway.ask("GET", "bucket/log", &[]);
+    assert!(answer.ends_with("one two"), "{answer}");
+    assert!(!answer.contains("x-amz-meta-"), "{answer}");
     run(Command::new("getfattr").args(["-n", "user.own"]).arg(&path)).success();
     mount.unmount();
 }
@@ -173,5 +175,67 @@ fn a_directory_is_an_object_without_bytes() {
             .0,
         400
     );
+    mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn metadata_that_describes_the_content_ends_with_it() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let path = mount.join("bucket/page");
+    let described = [
+        "content-type: text/css",
+        "content-encoding: gzip",
+        "x-amz-meta-mtime: 1",
+    ];
+    let shown = || {
+        let (_, answer) = gateway.ask("GET", "bucket/page", &[]);
+        described.map(|header| answer.contains(header))
+    };
+    let attributes = || run(Command::new("getfattr").arg("-d").arg(&path)).out;
+    let open = || File::options().append(true).open(&path).unwrap();
+    let changes: [&dyn Fn(); 3] = [
+        &|| open().write_all(b"more").unwrap(),
+        &|| open().set_len(9).unwrap(),
+        &|| set("fallocate", &["-l", "9"], &path),
+    ];
+    for change in changes {
+        assert_eq!(gateway.ask("PUT", "bucket/page", &described).0, 200);
+        open()
+            .set_permissions(Permissions::from_mode(0o640))
+            .unwrap();
+        assert_eq!(shown(), [true; 3]);
+        assert!(attributes().contains("user.meta.mtime"));
+        change();
+        assert_eq!(shown(), [true, false, false]);
+        assert!(!attributes().contains("user.meta.mtime"));
+    }
+    // What a program sets is its own.
+    set("setfattr", &["-n", "user.meta.mtime", "-v", "\"1\""], &path);
+    changes[0]();
+    assert_eq!(shown(), [true, false, true]);
+    mount.unmount();
+    cluster
+        .run(&["fsck", &cluster.volume_url(VOLUME)])
+        .success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn listings_leave_out_unfinished_copies_unless_the_prefix_names_them() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    fs::create_dir_all(mount.join("bucket/a/.heliofs-clone-1")).unwrap();
+    for name in [".heliofs-sync.1", "a/.heliofs-clone-1/half", "a/whole"] {
+        fs::write(mount.join("bucket").join(name), "x").unwrap();
+    }
+    assert_eq!(wait(super::keys(&gateway.bucket("bucket"))), ["a/whole"]);
+    let named = wait(
+        gateway
+            .bucket("bucket")
+            .list_with_delimiter(Some(&"a/.heliofs-clone-1".into())),
+    );
+    assert_eq!(named.unwrap().objects.len(), 1);
     mount.unmount();
 }

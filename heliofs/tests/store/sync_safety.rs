@@ -195,3 +195,20 @@ fn a_single_object_is_moved_without_a_listing_unless_a_gateway_may_have_denied_i
     denied("Forbidden").success();
     assert!(from.get("b/a").is_none() && to.get("b/a").is_some());
 }
+
+#[test]
+fn keys_with_a_slash_at_either_end_are_named_and_not_taken_for_others() {
+    let s3 = store(
+        &[],
+        &["from//a", "from//img/b", "from/a", "from/d/", "from/z"],
+    );
+    s3.put("from/marker/", b"");
+    let ran = sync(&s3.url("from/"), &s3.url("to/"), "--json").success();
+    assert_eq!(s3.keys("to/"), ["to/a", "to/z"]);
+    let summary = ran.json();
+    assert_eq!(
+        summary["ignored_keys"],
+        serde_json::json!(["/a", "/img/b", "d/"])
+    );
+    assert_eq!([&summary["lost"], &summary["copied"]], [0, 2]);
+}

@@ -535,7 +535,8 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
             let from = (op.from_parent != 0).then_some(&mut op.from_parent);
             let source = op.source.as_mut().map(|source| &mut source.ino);
             let named = std::iter::once(&mut op.directory).chain(from).chain(source);
-            named.collect()
+            let unnamed = (op.unnamed != 0).then_some(&mut op.unnamed);
+            named.chain(unnamed).collect()
         }
         Op::SetAttr(op) => vec![&mut op.ino],
         Op::SetXattr(op) => vec![&mut op.ino],

@@ -68,6 +68,7 @@ impl Orphans {
                 return true;
             }
             (Some(Op::Link(link)), _) => self.linked(link.ino),
+            (Some(Op::Put(put)), Some(attr)) if attr.ino == put.unnamed => self.linked(attr.ino),
             (Some(Op::Batch(batch)), _) => {
                 for change in batch.changes.iter().take(reply.applied as usize) {
                     if let Some(v1::change::Op::Link(link)) = &change.op {

@@ -436,17 +436,19 @@ impl SessionStream {
         }
     }
 
-    /// The client said bye: everything is answered; the session ends.
+    /// The client said bye, and everything is answered. The stream closes only after the session's
+    /// end has committed. Otherwise the next leader could wait for a client that has exited, and
+    /// would free no data until that session expires.
     async fn leave_for_good(&self) {
-        self.outbox.send(Outgoing::Close);
-        {
+        let ends = {
             let mut soft = self.volume.soft();
             soft.detach(self.session, self.stream, Instant::now());
-            if !soft.begin_end(self.session) {
-                return;
-            }
+            soft.begin_end(self.session)
+        };
+        if ends {
+            self.leader.end_session(&self.volume, self.session).await;
         }
-        self.leader.end_session(&self.volume, self.session).await;
+        self.outbox.send(Outgoing::Close);
     }
 }
 

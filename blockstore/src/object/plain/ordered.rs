@@ -30,7 +30,7 @@ impl Pages {
         let bucket = &self.bucket;
         if bucket.service == layout::AZURE && self.is_hierarchical(&prefix).await? {
             let walk = Walk {
-                bucket: self.bucket,
+                pages: self,
                 from,
                 pending: vec![Entry::Directory(prefix)],
             };
@@ -97,7 +97,7 @@ impl Entry {
 /// Lists and sorts one directory at a time. Unlike [`Listing`], it relies neither on the store's
 /// order nor on its ability to begin after a given key.
 struct Walk {
-    bucket: PlainBucket,
+    pages: Pages,
     from: Option<From>,
     /// In descending order.
     pending: Vec<Entry>,
@@ -116,8 +116,12 @@ impl Walk {
     }
 
     async fn enter(&mut self, prefix: &str) -> Result<(), StoreError> {
-        let (bucket, cursor) = (&self.bucket, Cursor::new(prefix, None).delimited());
+        let (bucket, cursor) = (&self.pages.bucket, Cursor::new(prefix, None).delimited());
         let listed = bucket.requests.list(&bucket.client, cursor).await?;
+        listed
+            .unusable
+            .iter()
+            .for_each(|key| (self.pages.left_out)(key));
         let objects = listed.objects.iter().map(described).map(Entry::Object);
         let directories = listed.directories.iter().map(|it| format!("{it}/"));
         let directories = directories.filter(|it| it != prefix).map(Entry::Directory);

@@ -10,6 +10,7 @@ use object_store::path::Path;
 use object_store::{Error, ListResult, ObjectMeta, ObjectStore};
 use serde::Deserialize;
 
+use super::slashes::{Keys, is_misread};
 use super::{Client, Pending, Requests, temporary};
 use crate::StoreError;
 use crate::object::backend::Remote;
@@ -92,13 +93,15 @@ pub(in crate::object) struct Page {
 }
 
 impl Page {
-    fn new(listed: ListResult, token: Option<String>) -> Self {
+    fn new(mut listed: ListResult, token: Option<String>) -> Self {
+        let keys = listed.extensions.get::<Keys>();
+        let misread = keys.map(|keys| keys.take_misread(&mut listed.objects));
         Self {
             is_hierarchical: listed.extensions.get::<Hierarchical>().is_some(),
             is_of_gateway: listed.extensions.get::<Gateway>().is_some(),
             objects: listed.objects,
             directories: listed.common_prefixes.into_iter().collect(),
-            unusable: Vec::new(),
+            unusable: misread.unwrap_or_default(),
             token,
         }
     }
@@ -253,7 +256,7 @@ async fn raw_page(s3: &Signed, cursor: &Cursor) -> object_store::Result<Page> {
         ..Page::default()
     };
     for object in raw.contents {
-        match usable(&object.key) {
+        match usable(&object.key).filter(|_| !is_misread(&object.key, object.size == 0)) {
             Some(location) => page.objects.push(ObjectMeta {
                 location,
                 last_modified: object.last_modified,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::{GetOptions, GetRange, GetResult, ObjectMeta};
+use object_store::{Attributes, GetOptions, GetRange, GetResult, ObjectMeta};
 use parking_lot::Mutex;
 
 use super::{Object, Pending, Requests, Target, temporary};
@@ -24,6 +24,7 @@ const HEDGE_EVERY: u64 = 10;
 pub(in crate::object) struct Content {
     pub(in crate::object) bytes: Bytes,
     pub(in crate::object) meta: ObjectMeta,
+    pub(in crate::object) attributes: Attributes,
 }
 
 impl Requests {
@@ -107,7 +108,17 @@ impl Requests {
         &'a self,
         object: &'a Object,
     ) -> Pending<'a, Option<ObjectMeta>> {
-        self.run("head", object.key(), 0, move || head_once(object))
+        let attempt = move || async move { Ok(head_once(object).await?.map(|it| it.meta)) };
+        self.run("head", object.key(), 0, attempt)
+    }
+
+    /// The headers that are stored with the object, or `None` if it does not exist.
+    pub(in crate::object) fn headers<'a>(
+        &'a self,
+        object: &'a Object,
+    ) -> Pending<'a, Option<Attributes>> {
+        let attempt = move || async move { Ok(head_once(object).await?.map(|it| it.attributes)) };
+        self.run("head", object.key(), 0, attempt)
     }
 }
 
@@ -117,7 +128,7 @@ async fn send(object: &Object, mut options: GetOptions) -> object_store::Result<
     backend.store.get_opts(&object.path, options).await
 }
 
-async fn head_once(object: &Object) -> Result<Option<ObjectMeta>, StoreError> {
+async fn head_once(object: &Object) -> Result<Option<GetResult>, StoreError> {
     let head = GetOptions {
         head: true,
         ..GetOptions::default()
@@ -128,7 +139,7 @@ async fn head_once(object: &Object) -> Result<Option<ObjectMeta>, StoreError> {
         found => found,
     };
     match found.map_err(|error| as_error("head", object.path.as_ref(), error)) {
-        Ok(found) => Ok(Some(found.meta)),
+        Ok(found) => Ok(Some(found)),
         Err(StoreError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error),
     }
@@ -170,11 +181,16 @@ async fn get_once(
     };
     link.lock().answered(sent.at.elapsed());
     let (meta, promised) = (found.meta.clone(), found.range.clone());
+    let attributes = found.attributes.clone();
     let bytes = body::collect(found).await;
     let bytes = bytes.map_err(|error| as_error("get", object.path.as_ref(), error))?;
     sent.bytes = bytes.len() as u64;
     check_length(&object, sent.bytes, &promised)?;
-    Ok(Some(Content { bytes, meta }))
+    Ok(Some(Content {
+        bytes,
+        meta,
+        attributes,
+    }))
 }
 
 async fn stream_once(

@@ -267,6 +267,14 @@ impl Client {
         !is_tool || self.status.host.is_empty()
     }
 
+    /// Whether a program with the library has closed its connection and left nothing behind. That
+    /// is how the workers of a pool normally end.
+    pub(crate) fn has_exited(&self) -> bool {
+        let status = &self.status;
+        let is_idle = status.locks == 0 && self.unflushed().is_none();
+        status.mount_point == "(library)" && !status.connected && is_idle
+    }
+
     /// The bytes of unflushed data and the age of the oldest, if it has reported any.
     pub fn unflushed(&self) -> Option<(u64, Duration)> {
         let report = self.status.activity.filter(|it| it.unflushed_bytes > 0)?;

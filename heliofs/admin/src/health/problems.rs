@@ -726,7 +726,10 @@ fn client(list: &mut List, region: &Region, client: &Client) {
             ),
             false => problem.run("Check the cluster", format!("status {}", region.meta())),
         };
-    } else if status.silent_ms > CLIENT_SILENT_MAX_MS && client.may_keep_data() {
+    } else if status.silent_ms > CLIENT_SILENT_MAX_MS
+        && client.may_keep_data()
+        && !client.has_exited()
+    {
         let silence = text::millis(status.silent_ms);
         list.add(
             Level::Warning,

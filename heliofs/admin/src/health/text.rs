@@ -80,12 +80,7 @@ pub fn utc(time: SystemTime) -> String {
 /// A name that somebody else chose, without characters that would hide or reorder the text.
 pub fn name(bytes: impl AsRef<[u8]>) -> String {
     let text = String::from_utf8_lossy(bytes.as_ref());
-    let shown = text.chars().map(|letter| match letter {
-        '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => char::REPLACEMENT_CHARACTER,
-        _ if letter.is_control() => char::REPLACEMENT_CHARACTER,
-        _ => letter,
-    });
-    shown.collect()
+    text.replace(heliofs_proto::printable::is_unprintable, "\u{fffd}")
 }
 
 /// One word of a command that an operator will paste into a shell.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use blockstore::StoreError;
 use blockstore::object::marker::MARKER_NAME;
-use blockstore::object::plain::{Part, Upload};
+use blockstore::object::plain::{Headers, Part, Upload};
 use blockstore::object::{PlainBucket, PlainObject, RateLimit};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
@@ -123,12 +123,39 @@ impl Copier {
                 return Err(Trouble::Failed(why.to_owned()));
             }
             self.check_links(&object.key, done.copied.is_some()).await?;
+            self.check_headers(&object.key).await?;
             if let Some(tree) = self.destination.tree().filter(|_| done.copied.is_none()) {
                 tree.flush(&object.key).await?;
             }
             done.deleted = u64::from(self.source.delete_copied(object).await?);
         }
         Ok(done)
+    }
+
+    /// Fails unless the destination has the headers that may be needed to read the source's object.
+    async fn check_headers(&self, key: &str) -> Result<(), Trouble> {
+        let Some(source) = self.source.bucket() else {
+            return Ok(());
+        };
+        let headers = source.headers(key).await?;
+        let Some(needed) = headers.missing_from(&Headers::default()) else {
+            return Ok(());
+        };
+        let why = match self.destination.bucket() {
+            None => format!(
+                "a file cannot keep {needed}; delete the object yourself if you do not need that"
+            ),
+            Some(bucket) => {
+                let copied = bucket.headers(key).await.map_err(at_destination)?;
+                let Some(missing) = headers.missing_from(&copied) else {
+                    return Ok(());
+                };
+                format!(
+                    "its copy lacks {missing}; if an earlier run made that copy, add --force-update"
+                )
+            }
+        };
+        Err(Trouble::Failed(format!("it stays at SRC, because {why}")))
     }
 
     /// Fails unless the source still has the mounts above `key`.
@@ -283,6 +310,8 @@ async fn put(
     source: &Reader,
     limit: Option<&RateLimit>,
 ) -> Result<u32, Trouble> {
+    let described = source.headers().map(|it| bucket.with_headers(it));
+    let bucket = described.as_ref().unwrap_or(bucket);
     let mut sum = crc32fast::Hasher::new();
     if source.bytes() <= PIECE {
         let bytes = source.read(0, source.bytes(), limit).await?;

@@ -1,13 +1,15 @@
 //! [`Files`]: the same operations on paths of this machine and of a volume that is not mounted.
 
 mod file;
+mod local;
 mod stat;
 
 use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use heliofs_proto::names::{self, is_internal};
 use heliofs_sdk::internal::blocking::Inode;
 use rustix::fs::FileType;
 use tokio::sync::Semaphore;
@@ -16,10 +18,7 @@ pub(super) use self::file::File;
 pub(super) use self::stat::{Identity, Stat, file_kind, nanos};
 
 /// A volume keeps these in its root directory. A sync neither deletes nor changes them.
-pub(super) const OF_THE_VOLUME: [&str; 2] = [".trash", ".snapshots"];
-
-/// Where a gateway keeps the parts of unfinished uploads.
-pub(super) const UPLOADS: &str = ".heliofs-uploads";
+pub(super) const OF_THE_VOLUME: [&str; 2] = [names::TRASH, names::SNAPSHOTS];
 
 /// The threads that may wait for one volume. Its client needs some of Tokio's 512 blocking threads
 /// to make progress, and a sync may have two volumes.
@@ -43,10 +42,12 @@ pub(super) fn reserved(name: &OsStr) -> io::Error {
 /// The entries of a volume's directory, without those that the volume keeps for itself.
 pub(super) fn list_volume(directory: &Inode) -> io::Result<Vec<(OsString, FileType)>> {
     let is_root = directory.is_volume_root();
-    let is_hidden =
-        |name: &OsStr| name == UPLOADS || (is_root && OF_THE_VOLUME.iter().any(|it| name == *it));
+    // A sync removes the temporary files that an earlier one has left.
+    let is_hidden = |name: &[u8]| {
+        is_internal(name, is_root) && !name.starts_with(names::SYNC_PREFIX.as_bytes())
+    };
     let entries = directory.list()?.into_iter();
-    let entries = entries.filter(|(name, _)| !is_hidden(name));
+    let entries = entries.filter(|(name, _)| !is_hidden(name.as_encoded_bytes()));
     Ok(entries
         .map(|(name, kind)| (name, stat::file_type(kind)))
         .collect())
@@ -156,14 +157,44 @@ impl Files {
         })
     }
 
-    pub(super) fn create_new(&self, path: &Path) -> io::Result<File> {
-        Ok(match self.volume() {
-            None => File::Local(fs::File::create_new(path)?.into()),
+    /// Creates the next version of `path`. Returns its temporary name, unless it needs none.
+    pub(super) fn create_beside(&self, path: &Path) -> io::Result<(File, Option<PathBuf>)> {
+        let temporary = format!("{}{:032x}", names::SYNC_PREFIX, rand::random::<u128>());
+        let temporary = parent(path).join(temporary);
+        let file = match self.volume() {
+            None => File::Local(local::create_like(&temporary, path)?.into()),
             Some(root) => {
                 let directory = inode(root, parent(path))?;
-                File::Volume(directory.create(name(path), 0o666)?.into())
+                match directory.create_unnamed() {
+                    Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+                    created => return Ok((File::Volume(created?.into()), None)),
+                }
+                let replaced = directory.lookup(name(path))?;
+                let mode = replaced.map_or(0o666, |it| it.mode & 0o777);
+                File::Volume(directory.create(name(&temporary), mode)?.into())
             }
-        })
+        };
+        file.claim();
+        Ok((file, Some(temporary)))
+    }
+
+    /// Gives a synced file from [`Files::create_beside`] its name.
+    pub(super) fn publish(
+        &self,
+        file: &File,
+        temporary: Option<&Path>,
+        path: &Path,
+    ) -> io::Result<()> {
+        match (self.volume(), file, temporary) {
+            (None, _, Some(temporary)) => fs::rename(temporary, path),
+            (Some(root), _, Some(temporary)) => {
+                inode(root, parent(path))?.rename(name(temporary), name(path))
+            }
+            (Some(root), File::Volume(file), None) => {
+                file.publish(&inode(root, parent(path))?, name(path))
+            }
+            (_, _, None) => unreachable!("only a volume has unnamed files"),
+        }
     }
 
     /// Creates a directory, and those above it, so that their names outlive a power failure.
@@ -188,14 +219,6 @@ impl Files {
         match self {
             Self::Local => fs::File::open(parent(path))?.sync_all(),
             Self::Volume { .. } => Ok(()),
-        }
-    }
-
-    /// Both paths must be in the same directory.
-    pub(super) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        match self.volume() {
-            None => fs::rename(from, to),
-            Some(root) => inode(root, parent(to))?.rename(name(from), name(to)),
         }
     }
 

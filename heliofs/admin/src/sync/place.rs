@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blockstore::object::backend::layout::{AZURE, Layout, service_named_by};
+use blockstore::object::plain::Headers;
 use blockstore::object::{From, PlainBucket, PlainObject, RateLimit};
 use blockstore::{Kind, StoreError, StoreOptions};
 use bytes::Bytes;
@@ -501,13 +502,14 @@ impl Place {
                 }
                 // Of an empty object there is no range.
                 let range = (listed_bytes > 0).then_some(0..PIECE);
-                let first = bucket.get(key, range).await?;
+                let (first, headers) = bucket.get_with_headers(key, range).await?;
                 Ok(Reader::Object(Box::new(Object {
                     bucket: bucket.clone(),
                     key: key.to_owned(),
                     bytes: first.object_bytes,
                     etag: first.etag,
                     first: first.bytes,
+                    headers,
                 })))
             }
         }
@@ -598,6 +600,7 @@ pub(crate) struct Object {
     bytes: u64,
     etag: Option<String>,
     first: Bytes,
+    headers: Headers,
 }
 
 impl Reader {
@@ -606,6 +609,14 @@ impl Reader {
         match self {
             Self::File(reader) => reader.bytes,
             Self::Object(object) => object.bytes,
+        }
+    }
+
+    /// A file has none.
+    pub(crate) fn headers(&self) -> Option<&Headers> {
+        match self {
+            Self::File(_) => None,
+            Self::Object(object) => Some(&object.headers),
         }
     }
 

@@ -20,6 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blockstore::object::RateLimit;
+use heliofs_proto::printable::Name;
 use heliofs_sdk::internal::While;
 use heliofs_sdk::{Error, Result};
 use tokio::runtime::Handle;
@@ -395,16 +396,7 @@ impl Run {
 
 /// A path relative to the roots in one line, with escapes for bytes that are not UTF-8.
 fn show(path: &Path) -> String {
-    let mut text = String::new();
-    for chunk in path.as_os_str().as_encoded_bytes().utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter.is_control() {
-                true => text.extend(letter.escape_default()),
-                false => text.push(letter),
-            }
-        }
-        text += &chunk.invalid().escape_ascii().to_string();
-    }
+    let text = Name(path.as_os_str().as_encoded_bytes()).to_string();
     if text.is_empty() {
         ".".to_owned()
     } else {

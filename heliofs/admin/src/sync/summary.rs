@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use heliofs_proto::printable::Name;
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -46,6 +47,8 @@ pub struct Summary {
     pub ignored: u64,
     /// The first 1,000 of the objects that failed.
     pub failures: Vec<FailedObject>,
+    /// The first 1,000 of the keys that were ignored.
+    pub ignored_keys: Vec<String>,
 }
 
 /// An object that could not be copied, compared or deleted.
@@ -110,8 +113,13 @@ impl Tally {
 
     /// Something that is no file. Said at once.
     pub(crate) fn ignored(&self, key: &str, why: &str) {
-        self.summary.lock().ignored += 1;
-        self.progress.note(&format!("{key}: ignored: {why}"));
+        let mut summary = self.summary.lock();
+        summary.ignored += 1;
+        if summary.ignored_keys.len() < NAMED {
+            summary.ignored_keys.push(key.to_owned());
+        }
+        drop(summary);
+        self.note(&format!("{key}: ignored: {why}"));
     }
 
     /// Counts what a dry run would have done, and returns it.
@@ -144,6 +152,9 @@ impl Tally {
                     self.bytes.extend(bytes);
                     self.bytes.advance(bytes);
                 }
+                if done.lost {
+                    self.note(&format!("{key}: gone before it was copied"));
+                }
                 let mut summary = self.summary.lock();
                 summary.copied += u64::from(done.copied.is_some());
                 summary.copied_bytes += done.copied.unwrap_or(0);
@@ -172,7 +183,7 @@ impl Tally {
 
     /// Counts a failure, and reports it at once.
     pub(crate) fn failed(&self, key: &str, why: &str) {
-        self.progress.note(&format!("{key}: failed: {why}"));
+        self.note(&format!("{key}: failed: {why}"));
         let mut summary = self.summary.lock();
         summary.failed += 1;
         if summary.failures.len() < NAMED {
@@ -181,6 +192,10 @@ impl Tally {
                 error: why.to_owned(),
             });
         }
+    }
+
+    fn note(&self, line: &str) {
+        self.progress.note(&Name(line.as_bytes()).to_string());
     }
 
     pub(crate) fn has_failures(&self) -> bool {

@@ -12,7 +12,7 @@ use rustix::fs::FileType;
 use super::files::{File, Files, Identity, OF_THE_VOLUME, Stat, nanos, reserved};
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
-pub(super) const TEMPORARY: &str = ".heliofs-sync.";
+pub(super) const TEMPORARY: &str = heliofs_proto::names::SYNC_PREFIX;
 
 /// A directory, or one file, whose key is empty.
 #[derive(Clone, Debug)]
@@ -342,13 +342,11 @@ impl Tree {
         let create = move |files: &Files| {
             let directory = path.parent().unwrap_or(Path::new("/"));
             files.create_directory(directory)?;
-            let temporary = directory.join(format!("{TEMPORARY}{:032x}", rand::random::<u128>()));
-            let file = files.create_new(&temporary)?;
-            file.claim();
+            let (file, temporary) = files.create_beside(&path)?;
             Ok(Writer {
                 files: files.clone(),
                 file,
-                temporary: Some(temporary),
+                temporary,
                 path,
                 offset: 0,
             })
@@ -434,9 +432,8 @@ impl Writer {
     fn publish(mut self, modified: i64) -> io::Result<()> {
         self.file.set_modified(modified)?;
         self.file.sync_all()?;
-        if let Some(temporary) = &self.temporary {
-            self.files.rename(temporary, &self.path)?;
-        }
+        let temporary = self.temporary.as_deref();
+        self.files.publish(&self.file, temporary, &self.path)?;
         self.temporary = None;
         // The source may be deleted next.
         self.files.flush_name(&self.path)

@@ -172,7 +172,9 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         return output::print_json(&json!({ "name": name, "meta": saved.meta, "file": file }));
     }
     if let Some(key) = saved.buckets.access_key() {
-        eprintln!("the access key {key} was also saved; run this command again when you rotate it");
+        output::note(format_args!(
+            "the access key {key} was also saved; run this command again when you rotate it"
+        ));
     }
     output::line(format_args!(
         "saved in {}: heliofs mount {name} DIRECTORY",

@@ -1,6 +1,6 @@
 //! `heliofs destroy`: permanently removes a volume and its objects, after a confirmation.
 
-use std::io::{BufRead, IsTerminal, Write};
+use std::io::{BufRead, IsTerminal};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -103,8 +103,9 @@ pub(crate) fn confirm(action: &str, effect: &str, name: &str) -> Outcome {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(format!("{action} must be confirmed")).hint("use --yes"));
     }
-    eprint!("{effect}\nType the volume's name to continue: ");
-    std::io::stderr().flush().while_("ask for confirmation")?;
+    output::prompt(format_args!(
+        "{effect}\nType the volume's name to continue: "
+    ));
     let mut typed = String::new();
     std::io::stdin()
         .lock()

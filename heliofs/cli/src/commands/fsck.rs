@@ -194,7 +194,7 @@ fn print(report: &FsckReport, level: Level) -> Outcome {
         let repaired = if damage.repaired { " (repaired)" } else { "" };
         output::line(format_args!("{}: {}{repaired}", damage.object, damage.what))?;
         for file in &damage.files {
-            output::line(format_args!("  {file}"))?;
+            output::line(format_args!("  {}", output::name(file)))?;
         }
         let more = damage.files_total - damage.files.len() as u64;
         if more > 0 {

@@ -28,9 +28,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Shorter ones can't be read.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Clears a terminal; the next line is its first.
-const CLEAR: &str = "\x1b[H\x1b[2J";
-
 /// What to look at.
 #[derive(Args)]
 pub(crate) struct Options {
@@ -115,7 +112,8 @@ fn watch(options: &Options, json: bool) -> Outcome {
         let (now, until) = (Instant::now(), Local::now().naive_local());
         let counted = std::mem::take(&mut *tally.lock());
         if !json && io::stdout().is_terminal() {
-            output::line(format_args!("{CLEAR}{}", note.mount_point.display()))?;
+            output::clear_screen()?;
+            output::line(note.mount_point.display())?;
         }
         counted.show(from, now - begun, json)?;
         (begun, from) = (now, until);

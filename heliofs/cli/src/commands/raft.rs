@@ -202,7 +202,7 @@ async fn status(cluster: &Cluster, json: bool) -> Outcome {
     print_nodes(&nodes)?;
     // The table shows the state of each node.
     for problem in problems.iter().filter(|it| it.kind != "node") {
-        eprintln!("\n{}", show_problem(problem));
+        output::note(format_args!("\n{}", show_problem(problem)));
     }
     Ok(())
 }

@@ -185,7 +185,7 @@ fn show(previewed: &[Previewed]) -> Outcome {
 /// `stays` yields each removal with the reason why it stays.
 fn say_what_stays<'a>(mut stays: impl Iterator<Item = (&'a String, &'a String)>) -> Outcome {
     for (removal, why) in stays.by_ref().take(SHOWN) {
-        output::line(format_args!("left in the trash: {removal}: {why}"))?;
+        output::line(output::name(format!("left in the trash: {removal}: {why}")))?;
     }
     match stays.count() {
         0 => Ok(()),

@@ -45,8 +45,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     output::print_table(&table)
 }
 
-fn rows(table: &mut comfy_table::Table, node: &Node, indent: &str) {
-    let row = |table: &mut comfy_table::Table, name: String, sum: &Usage| {
+fn rows(table: &mut output::Table, node: &Node, indent: &str) {
+    let row = |table: &mut output::Table, name: String, sum: &Usage| {
         table.add_row([
             name,
             show_size(sum.size_bytes),

@@ -221,7 +221,7 @@ async fn copy(options: Options, keys: (Keys, Keys), access: &Access, json: bool)
     });
     let plan = |verb: &str, key: &str| match json {
         true => Ok(()),
-        false => output::line(format_args!("{verb} {key}")),
+        false => output::line(format_args!("{verb} {}", output::name(key))),
     };
     let planned_object = |action, key: &str| match action {
         Action::Copy => plan("copy", key),
@@ -345,7 +345,7 @@ impl Progress for SyncBar {
 
     fn note(&self, text: &str) {
         if !self.json {
-            self.bar.suspend(|| eprintln!("{text}"));
+            self.bar.suspend(|| output::note(text));
         }
     }
 }

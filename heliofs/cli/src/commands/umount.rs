@@ -142,10 +142,10 @@ fn store(note: &MountNote, options: &Options, json: bool) -> Outcome<bool> {
             return Ok(answer);
         }
         if !json {
-            eprintln!(
+            output::note(format_args!(
                 "{}; still trying, Ctrl-C leaves {shown} mounted",
                 not_stored(&answer.missing)
-            );
+            ));
         }
         ask(options.timeout - soon)
     });
@@ -227,10 +227,10 @@ fn end(note: &MountNote) -> Outcome {
     if !note.still_has_pid() {
         return Ok(());
     }
-    eprintln!(
+    output::note(format_args!(
         "process {} hangs and is killed: its unflushed data is lost",
         note.pid
-    );
+    ));
     let pid = Pid::from_raw(note.pid.cast_signed());
     match kill(pid, Signal::SIGKILL) {
         Err(Errno::ESRCH) => Ok(()),

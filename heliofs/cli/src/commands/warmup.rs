@@ -113,7 +113,9 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
         if options.check || options.evict || options.proxies {
             return Err(Failure::new(why).hint("run `heliofs upgrade` on it, or mount it again"));
         }
-        eprintln!("warning: {why}, so its files are checked by reading them again");
+        output::note(format_args!(
+            "warning: {why}, so its files are checked by reading them again"
+        ));
     }
     let mut pieces: Vec<Piece<'_>> = files.iter().flat_map(Piece::all_of).collect();
     if options.evict {
@@ -212,7 +214,10 @@ impl Report {
                 "{cached} of {bytes} in {files} files are cached"
             ))?;
             for path in self.incomplete.iter().take(SHOWN) {
-                output::line(format_args!("{path}: not completely cached"))?;
+                output::line(format_args!(
+                    "{}: not completely cached",
+                    output::name(path)
+                ))?;
             }
         }
         self.failed.iter().take(SHOWN).try_for_each(output::line)

@@ -14,6 +14,7 @@ use heliofs_proto::v1::BucketCredentials;
 use crate::locate::buckets;
 use crate::locate::passphrase::read_private;
 use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
 
 /// Where objects can be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -66,7 +67,9 @@ impl Storage {
                 let why = format!("the bucket at `{first}` has credentials, but no scheme");
                 return Err(Failure::usage(why).hint(hint));
             }
-            eprintln!("warning: `{first}` is taken for a new local directory; {hint}");
+            output::note(format_args!(
+                "warning: `{first}` is taken for a new local directory; {hint}"
+            ));
         }
         if is_bare && has_keys && !address.is_empty() {
             let why = format!(

@@ -14,6 +14,7 @@ use meta_client::url;
 
 use crate::locate::{mounts, saved};
 use crate::show::failure::{Failure, Outcome, While};
+use crate::show::output;
 
 /// The names by which mount(8) finds the helper: by the type in fstab, and by that of a mounted volume.
 const HELPERS: [&str; 2] = ["mount.heliofs", "mount.fuse.heliofs"];
@@ -93,9 +94,9 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
                 needs_network |= words.any(|word| word == NETWORK.as_bytes());
                 is_past |= split(&list).any(|it| it.name == "at");
                 if options.as_bytes().ends_with(b"\r") {
-                    eprintln!(
+                    output::note(format_args!(
                         "warning: fstab has Windows line ends, by which systemd misreads the last option of a line; save it with Unix line ends"
-                    );
+                    ));
                 }
                 translated.extend(["-o".into(), options.clone()]);
             }
@@ -138,10 +139,10 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
         ([volume, directory], None) if is_mounted(volume, directory, is_past)? => Ok(None),
         ([_, _], None) => {
             if !needs_network {
-                eprintln!(
+                output::note(format_args!(
                     "warning: the options lack {NETWORK}: if they come from fstab, systemd takes the volume for a local disk and mounts it \
                      before there is a network, and the boot ends in emergency mode; write {NETWORK},nofail"
-                );
+                ));
             }
             Ok(Some(translated))
         }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use heliofs_proto::printable::Name;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
@@ -50,7 +51,10 @@ struct Fields(DefaultFields);
 
 impl<'w> FormatFields<'w> for Fields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
-        self.0.format_fields(writer.by_ref(), fields)?;
+        // Messages and fields contain file names.
+        let mut text = String::new();
+        self.0.format_fields(Writer::new(&mut text), fields)?;
+        write!(writer, "{}", Name(text.as_bytes()))?;
         // A thread that ends has no name any more.
         if let Ok(Some(store)) = STORE.try_with(|store| store.borrow().clone()) {
             write!(writer, " store={store:?}")?;

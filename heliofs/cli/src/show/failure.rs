@@ -1,5 +1,6 @@
 //! Prints an error with its hint, and turns it into an exit status.
 
+use crate::show::output;
 use std::process::ExitCode;
 
 pub(crate) use heliofs_sdk::internal::While;
@@ -17,11 +18,11 @@ pub(crate) trait Report {
 impl Report for Failure {
     fn report(&self, json: bool) -> ExitCode {
         if json {
-            eprintln!("{}", self.to_json());
+            output::note(self.to_json());
         } else {
-            eprintln!("error: {self}");
+            output::note(format_args!("error: {self}"));
             if let Some(hint) = self.hint_text() {
-                eprintln!("hint: {hint}");
+                output::note(format_args!("hint: {hint}"));
             }
         }
         self.exit_code()

@@ -5,6 +5,8 @@ use std::io::IsTerminal;
 use heliofs_admin::progress::{Progress, Stage, Unit};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use crate::show::output;
+
 /// A bar over `length` of something; invisible unless somebody looks. `bytes`: shown as sizes.
 pub(crate) fn bar(what: &str, length: u64, bytes: bool, json: bool) -> ProgressBar {
     let seen = std::io::stderr().is_terminal() && !json;
@@ -21,7 +23,7 @@ pub(crate) fn bar(what: &str, length: u64, bytes: bool, json: bool) -> ProgressB
     if let Ok(style) = ProgressStyle::with_template(&template) {
         bar.set_style(style);
     }
-    bar.set_message(what.to_owned());
+    bar.set_message(output::name(what));
     bar
 }
 
@@ -37,7 +39,7 @@ impl Progress for Bars {
     }
 
     fn note(&self, text: &str) {
-        eprintln!("{text}");
+        output::note(text);
     }
 }
 
@@ -53,7 +55,7 @@ impl Stage for Bar {
     }
 
     fn waiting(&self, text: &str) {
-        self.0.println(text);
+        self.0.println(output::name(text));
     }
 }
 

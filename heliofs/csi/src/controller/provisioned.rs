@@ -288,7 +288,10 @@ async fn fill(
         .read_dir(Ino(outer.ino), 0, 1024, false)
         .await;
     for entry in listed.map_err(status)?.0.entries {
-        if entry.name.starts_with(b".heliofs-clone-") {
+        if entry
+            .name
+            .starts_with(heliofs_proto::names::CLONE_PREFIX.as_bytes())
+        {
             let remove = Op::RemoveTree(v1::RemoveTree {
                 parent: outer.ino,
                 name: entry.name,

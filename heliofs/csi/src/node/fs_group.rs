@@ -36,7 +36,7 @@ pub(super) async fn apply(backend: &Backend, root: u64, group: u32) -> Result<()
         let mut found = Vec::new();
         for entry in page.entries {
             // The trash holds the files of other volumes, and only root may read it.
-            if directory == Ino::ROOT.0 && matches!(&*entry.name, b".trash" | b".snapshots") {
+            if directory == Ino::ROOT.0 && heliofs_proto::names::is_reserved_in_root(&entry.name) {
                 continue;
             }
             let attr = match entry.attr {

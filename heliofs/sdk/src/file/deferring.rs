@@ -26,6 +26,7 @@ pub fn open_deferring(url: String, config: Config) -> BoxFuture<'static, Result<
         let client = attached.start().await?;
         Ok(Volume {
             driver: Arc::new(Driver::new(client, &config)),
+            umask: None,
         })
     })
 }

@@ -1,15 +1,12 @@
 //! Publishes a small file with one `Put` command. An unnamed file takes three or four.
-//!
-//! The command bypasses the file system, which learns of it as it would of another client's change.
-//! Nothing can be overtaken, because the library defers no operations.
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, PUT_NAMES_MAX};
-use heliofs_proto::v1::{self, AttrFlag, FileKind, FsError, command::Op};
+use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_REPLACING, PUT_NAMES_MAX};
+use heliofs_proto::v1::{self, FileKind, FsError};
 use heliofs_vfs::{Errno, FsResult};
-use meta_client::{ClientError, Watcher};
 
+use super::publish::{aim, send};
 use super::replacement::destination;
 use crate::driver::Context;
 use crate::resolve::{Follow, check, resolve, retry_stale};
@@ -17,7 +14,7 @@ use crate::resolve::{Follow, check, resolve, retry_stale};
 /// Such a file waits in memory outside the write buffer.
 pub(super) const BYTES_MAX: usize = 256 << 10;
 
-/// The only umask that the command can apply while it honours a directory's default ACL.
+/// The only umask that the command can apply below feature version 17.
 const UMASK: u32 = 0o022;
 
 /// What the caller wants and knows.
@@ -33,15 +30,18 @@ pub(crate) struct Intent {
 enum Declined {
     Failed(Errno),
     Rejected(FsError),
-    /// The command would pass on an owner or an ACL, which a replacement does not.
-    Unsuitable,
 }
 
 pub(super) fn is_available(cx: &Context) -> bool {
     let session = cx.fs.session();
     let welcome = session.welcome();
     let is_read_only = cx.is_read_only || welcome.read_only || welcome.mirror;
-    !is_read_only && cx.umask == UMASK && session.settings().core_level >= CORE_LEVEL_FAST_PATHS
+    let needed = if cx.umask == UMASK {
+        CORE_LEVEL_FAST_PATHS
+    } else {
+        CORE_LEVEL_REPLACING
+    };
+    !is_read_only && session.settings().core_level >= needed
 }
 
 /// Returns false if nothing has changed, and the caller has to use an unnamed file.
@@ -57,6 +57,7 @@ pub(super) async fn try_put(
     }
     let mut put = v1::Put {
         kind: FileKind::File as i32,
+        umask: (cx.umask != UMASK).then_some(cx.umask),
         ..v1::Put::default()
     };
     let (mut inlined, mut placed) = (None, None);
@@ -107,8 +108,8 @@ async fn publish(
         }
     }
     match resolved(cx, path, put, intent).await {
-        Ok(put) => send(cx, put).await,
-        Err(declined) => Ok(Err(declined)),
+        Ok(put) => Ok(send(cx, put).await?.map_err(Declined::Rejected)),
+        Err(errno) => Ok(Err(Declined::Failed(errno))),
     }
 }
 
@@ -126,55 +127,16 @@ fn plain_names(path: &Bytes) -> Option<Vec<Bytes>> {
 }
 
 /// Aims `put` at what `path` leads to now.
-async fn resolved(
-    cx: &Context,
-    path: &Bytes,
-    put: v1::Put,
-    intent: Intent,
-) -> Result<v1::Put, Declined> {
-    let found = retry_stale(|| resolve(&cx.fs, path, Follow::Yes)).await;
-    let found = found.map_err(Declined::Failed)?;
-    let (directory, name) = destination(&found).map_err(Declined::Failed)?;
-    let mut expected = v1::Expected::default();
-    if let Some(old) = found.attr {
-        if intent.exclusive {
-            return Err(Declined::Failed(Errno::EXIST));
-        }
-        let is_own = (old.uid, old.gid) == (cx.caller.uid, cx.caller.gid);
-        if !is_own || old.mode & 0o7000 != 0 || old.flags & AttrFlag::Acl as u32 != 0 {
-            return Err(Declined::Unsuitable);
-        }
-        (expected.ino, expected.data_seq) = (old.ino, old.data_seq);
+async fn resolved(cx: &Context, path: &Bytes, put: v1::Put, intent: Intent) -> FsResult<v1::Put> {
+    let found = retry_stale(|| resolve(&cx.fs, path, Follow::Yes)).await?;
+    let (directory, name) = destination(&found)?;
+    if intent.exclusive && found.attr.is_some() {
+        return Err(Errno::EXIST);
     }
     Ok(v1::Put {
-        directory,
-        path: vec![Bytes::copy_from_slice(name)],
-        expected: Some(expected),
-        ..put
+        segments: put.segments,
+        extents: put.extents,
+        umask: put.umask,
+        ..aim(directory, name, intent.exclusive)
     })
-}
-
-/// Returns the new file's inode.
-async fn send(cx: &Context, put: v1::Put) -> FsResult<Result<u64, Declined>> {
-    let names = Vec::from_iter(put.path.last().cloned());
-    let reply = match cx.fs.session().mutate(cx.caller.into(), Op::Put(put)).await {
-        Err(ClientError::Verdict(verdict)) => return Ok(Err(Declined::Rejected(verdict))),
-        reply => reply?,
-    };
-    // The reply must not be cached, because the leader does not track what it tells.
-    let invalidate = |ino, names, all_names| {
-        cx.fs.coherence().invalidated(&v1::Invalidation {
-            position: reply.position,
-            ino,
-            attr: true,
-            names,
-            all_names,
-            ..v1::Invalidation::default()
-        });
-    };
-    invalidate(reply.parent.ok_or(Errno::IO)?.ino, names, false);
-    for ino in reply.replaced.iter().map(|it| &it.ino).chain(&reply.forget) {
-        invalidate(*ino, Vec::new(), true);
-    }
-    Ok(Ok(reply.attr.ok_or(Errno::IO)?.ino))
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use heliofs_proto::v1::{FileKind, FsError};
 use heliofs_vfs::{Errno, FsResult};
 
+use super::publish;
 use super::put::{self, Intent};
 use super::{File, Handle, Open};
 use crate::driver::{Context, Driver, Effect};
@@ -21,6 +22,8 @@ use crate::resolve::{Follow, Resolved, bytes_of, resolve, retry_stale};
 #[must_use = "it is discarded unless you commit it"]
 pub struct Replacement {
     driver: Arc<Driver>,
+    /// It has the umask that the file was opened with.
+    cx: Context,
     path: PathBuf,
     existed: bool,
     /// `None`: a write failed or was cancelled.
@@ -33,18 +36,18 @@ enum Content {
 }
 
 impl Replacement {
-    pub(crate) async fn create(driver: Arc<Driver>, path: PathBuf) -> FsResult<Self> {
-        let cx = &driver.context;
-        let (content, existed) = if put::is_available(cx) {
+    pub(crate) async fn create(driver: Arc<Driver>, cx: Context, path: PathBuf) -> FsResult<Self> {
+        let (content, existed) = if put::is_available(&cx) {
             let found = resolve(&cx.fs, &bytes_of(&path), Follow::Yes).await?;
             destination(&found)?;
             (Content::Small(Vec::new()), found.attr.is_some())
         } else {
-            let file = File::of(Arc::clone(&driver), unnamed(cx, &path).await?);
+            let file = File::of(Arc::clone(&driver), unnamed(&cx, &path).await?);
             (Content::Unnamed { file, length: 0 }, false)
         };
         Ok(Self {
             driver,
+            cx,
             path,
             existed,
             content: Some(content),
@@ -77,9 +80,9 @@ impl Replacement {
 
     /// Moves the start of a file that has grown too large for one command into an unnamed file.
     async fn spill(&self, start: Vec<u8>) -> Result<File> {
-        let (driver, path) = (Arc::clone(&self.driver), self.path.clone());
+        let (driver, cx, path) = (Arc::clone(&self.driver), self.cx.clone(), self.path.clone());
         let create = async move {
-            let open = retry_stale(|| unnamed(&driver.context, &path)).await;
+            let open = retry_stale(|| unnamed(&cx, &path)).await;
             Ok(File::of(
                 driver,
                 open.map_err(|it| Effect::Changes.error(it))?,
@@ -120,7 +123,7 @@ impl Replacement {
                     exclusive,
                     existed: self.existed,
                 };
-                replace_with(&self.driver, self.path, data.into(), intent).await
+                replace_with(&self.driver, self.cx, self.path, data.into(), intent).await
             }
             Content::Unnamed { file, .. } => {
                 let commit = |open: Arc<Open>| async move { commit(&open, exclusive).await };
@@ -152,11 +155,12 @@ fn doing(path: &Path) -> String {
 /// Publishes `data` within one operation, so that a dropped future cannot interrupt it.
 pub(crate) async fn replace_with(
     driver: &Driver,
+    cx: Context,
     path: PathBuf,
     data: Bytes,
     intent: Intent,
 ) -> Result<()> {
-    let (cx, doing) = (driver.context.clone(), doing(&path));
+    let doing = doing(&path);
     let replace = async move {
         let failed = |errno| Effect::Changes.error(errno);
         let is_put = Box::pin(put::try_put(&cx, &bytes_of(&path), &data, intent)).await;
@@ -169,9 +173,7 @@ pub(crate) async fn replace_with(
             commit(&open, intent.exclusive).await
         });
         let committed = committed.await;
-        if let Err(error) = Box::pin(open.close()).await {
-            tracing::warn!(%error, path = %path.display(), "cannot close a replacement");
-        }
+        close(&open).await;
         committed
     };
     driver
@@ -180,12 +182,22 @@ pub(crate) async fn replace_with(
         .await
 }
 
-async fn unnamed(cx: &Context, path: &Path) -> FsResult<Open> {
+/// The outcome of a replacement does not depend on this.
+pub(super) async fn close(open: &Open) {
+    if let Err(error) = Box::pin(open.close()).await {
+        tracing::warn!(%error, path = %open.path.display(), "cannot close a replacement");
+    }
+}
+
+/// Creates an unnamed file beside what `path` leads to.
+pub(super) async fn unnamed(cx: &Context, path: &Path) -> FsResult<Open> {
     let found = resolve(&cx.fs, &bytes_of(path), Follow::Yes).await?;
-    let (directory, _) = destination(&found)?;
-    let modes = found
-        .attr
-        .map_or((0o666, cx.umask), |old| (old.mode & 0o777, 0));
+    unnamed_in(cx, destination(&found)?.0, path).await
+}
+
+/// Creates an unnamed file that inherits from `directory`. Messages call it `path`.
+pub(crate) async fn unnamed_in(cx: &Context, directory: u64, path: &Path) -> FsResult<Open> {
+    let modes = (0o666, cx.umask);
     let created = cx
         .fs
         .kernel_side()
@@ -197,9 +209,9 @@ async fn unnamed(cx: &Context, path: &Path) -> FsResult<Open> {
     Ok(open)
 }
 
-async fn commit(open: &Open, exclusive: bool) -> Result<()> {
+pub(super) async fn commit(open: &Open, exclusive: bool) -> Result<()> {
     open.sync().await?;
-    let published = Box::pin(publish(open, exclusive)).await;
+    let published = Box::pin(retry_stale(|| name(open, exclusive))).await;
     published.map_err(|errno| open.error(Effect::Changes, errno))
 }
 
@@ -213,29 +225,9 @@ pub(super) fn destination(found: &Resolved) -> FsResult<(u64, &[u8])> {
     }
 }
 
-async fn publish(open: &Open, exclusive: bool) -> FsResult<()> {
-    let (fs, caller, path) = (&*open.cx.fs, open.cx.caller, bytes_of(&open.path));
-    let found = retry_stale(|| resolve(fs, &path, Follow::Yes)).await?;
-    let (parent, name) = destination(&found)?;
-    let ino = open.file()?.inode.ino;
-    fs.kernel_side().prepare_link(ino)?;
-    if exclusive || found.attr.is_none() {
-        match fs.link(ino, parent, name, caller).await {
-            Err(Errno::EXIST) if !exclusive => {}
-            linked => return linked.map(drop),
-        }
-    }
-    // Only a rename can take a name that is in use.
-    let temporary = format!(".heliofs-replace-{ino}");
-    let from = temporary.as_bytes();
-    fs.link(ino, parent, from, caller).await?;
-    let renamed = fs
-        .rename((parent, from), (parent, name), false, false, caller)
-        .await;
-    if renamed.is_err()
-        && let Err(error) = fs.unlink(parent, from, false, caller).await
-    {
-        tracing::warn!(%error, name = %temporary, "cannot remove a temporary file");
-    }
-    renamed
+async fn name(open: &Open, exclusive: bool) -> FsResult<()> {
+    let found = resolve(&open.cx.fs, &bytes_of(&open.path), Follow::Yes).await?;
+    let (directory, name) = destination(&found)?;
+    let put = publish::aim(directory, name, exclusive);
+    publish::unnamed(&open.cx, open.file()?.inode.ino, put).await
 }

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use heliofs_vfs::Errno;
 
-use super::{Open, OpenOptions, READ_BYTES_MAX};
+use super::{Open, OpenOptions, READ_BYTES_MAX, replacement};
 use crate::driver::{Context, Effect};
 use crate::error::{Error, ErrorKind, Result};
-use crate::resolve::{bytes_of, retry_stale};
+use crate::resolve::{Follow, bytes_of, retry_stale};
 
 async fn open(cx: Context, path: PathBuf, id: u64, options: OpenOptions) -> Result<Open> {
     let bytes = bytes_of(&path);
@@ -40,14 +40,50 @@ pub(crate) async fn copy(cx: Context, from: PathBuf, to: PathBuf, id: u64) -> Re
     source.close().await.and(copied)
 }
 
+/// Like [`copy`], but a new file takes the place of `to` once it is complete.
+pub(crate) async fn replace_with_copy(
+    cx: Context,
+    from: PathBuf,
+    to: PathBuf,
+    id: u64,
+) -> Result<u64> {
+    let target = match Box::pin(retry_stale(|| replacement::unnamed(&cx, &to))).await {
+        // Below feature version 13, there are no unnamed files.
+        Err(Errno::NOTSUP) => return Box::pin(copy(cx, from, to, id)).await,
+        created => created.map_err(|errno| Effect::Changes.error(errno))?,
+    };
+    let copied = Box::pin(async {
+        let source = Box::pin(open(cx.clone(), from, id, OpenOptions::new())).await?;
+        let copied = Box::pin(async {
+            if let Ok(replaced) = cx.stat(&bytes_of(&to), Follow::Yes).await {
+                reject_same(&source, replaced.ino)?;
+            }
+            copy_content(&source, &target).await
+        });
+        let copied = copied.await;
+        let length = source.close().await.and(copied)?;
+        replacement::commit(&target, false).await.map(|()| length)
+    });
+    let copied = copied.await;
+    replacement::close(&target).await;
+    copied
+}
+
+fn reject_same(source: &Open, target: u64) -> Result<()> {
+    if source.file().is_ok_and(|it| it.inode.ino == target) {
+        return Err(Error::new("they are the same file").with_kind(ErrorKind::InvalidInput));
+    }
+    Ok(())
+}
+
 async fn copy_content(source: &Open, target: &Open) -> Result<u64> {
     let from = source.file().map_err(|errno| Effect::Reads.error(errno))?;
     let (cx, to) = (&target.cx, target.writable()?);
-    if from.inode.ino == to.inode.ino {
-        return Err(Error::new("they are the same file").with_kind(ErrorKind::InvalidInput));
-    }
+    reject_same(source, to.inode.ino)?;
     let length = source.metadata().await?.len();
-    target.set_len(0).await?;
+    if !target.is_replacement {
+        target.set_len(0).await?;
+    }
     let mut done = 0;
     while done < length {
         let shared = cx

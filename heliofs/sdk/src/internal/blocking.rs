@@ -23,7 +23,8 @@ use heliofs_vfs::fs::xattr::SetXattrHow;
 use heliofs_vfs::{Errno, FsResult};
 
 use crate::driver::{Context, Driver, Effect};
-use crate::file::{File, Handle, OpenOptions};
+use crate::file::replacement::unnamed_in;
+use crate::file::{File, Handle, OpenOptions, publish};
 use crate::resolve::{Follow, bytes_of, resolve, retry_stale};
 use crate::{Result, Volume};
 
@@ -93,7 +94,7 @@ impl Inode {
 
     /// Whether this is the root of the whole volume, and not only that of a directory token.
     pub fn is_volume_root(&self) -> bool {
-        self.ino == Ino::ROOT.0 && self.welcome().directory == 0
+        self.driver.context.is_volume_root(self.ino)
     }
 
     /// Starts [`Inode::discard`]. Closing the volume waits for that, and a failure is logged.
@@ -277,6 +278,20 @@ impl Inode {
             .with_handle(opened.handle, self.ino, true))
     }
 
+    /// Creates a file for [`OpenFile::publish`] in this directory. It is discarded if it is dropped
+    /// before that. Errors: `Unsupported` below feature version 13.
+    pub fn create_unnamed(&self) -> io::Result<OpenFile> {
+        let directory = self.clone();
+        self.call(|cx, ino| async move {
+            let open = unnamed_in(&cx, ino, Path::new("a new file")).await?;
+            Ok(OpenFile {
+                inode: directory.at(open.file()?.inode.ino),
+                handle: open.handle.number,
+                file: File::of(directory.driver, open),
+            })
+        })
+    }
+
     fn with_handle(self, number: u64, directory: u64, is_writable: bool) -> OpenFile {
         let (driver, shown) = (Arc::clone(&self.driver), format!("inode {}", self.ino));
         let handle = Handle { number, directory };
@@ -311,6 +326,14 @@ impl OpenFile {
 
     pub fn sync(&self) -> io::Result<()> {
         self.inode.wait(self.file.sync())
+    }
+
+    /// Gives an unnamed file that is synced the `name` in `directory`, in one step. It gets the
+    /// owner and the permissions of a file that it replaces.
+    pub fn publish(&self, directory: &Inode, name: &OsStr) -> io::Result<()> {
+        let put = publish::aim(directory.ino, name.as_bytes(), false);
+        self.inode
+            .call(|cx, ino| async move { publish::unnamed(&cx, ino, put).await })
     }
 
     pub fn seek(&self, offset: u64, to: Seek) -> io::Result<u64> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use super::{counts, files, keys, text, write};
@@ -374,4 +374,83 @@ fn a_mount_of_the_past_can_roll_its_volume_back() {
     );
     assert_eq!(names(&cluster, &url), ["d/a"]);
     past.unmount();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_keeps_the_headers_of_objects_or_else_the_objects() {
+    use object_store::{Attribute, Attributes, ObjectStore, ObjectStoreExt};
+
+    let (cluster, _) = volume(&[], &["from/plain", "to/other"]);
+    let gateway = Gateway::of(&cluster, "vol", &[]);
+    let (from, to) = (gateway.bucket("from"), gateway.bucket("to"));
+    let headers = Attributes::from_iter([
+        (Attribute::ContentType, "text/css"),
+        (Attribute::ContentEncoding, "gzip"),
+        (Attribute::CacheControl, "max-age=9"),
+        (Attribute::Metadata("wrapped-key".into()), "AAEC"),
+    ]);
+    for (key, length) in [("small", 100), ("large", 9 << 20)] {
+        let (key, data) = (key.into(), noise(length, 1).into());
+        let put = from.put_opts(&key, data, headers.clone().into());
+        put.await.unwrap();
+    }
+    let address = |bucket| format!("{}/{bucket}/", gateway.url);
+    let move_to = |target: &str, flag| {
+        let arguments = [&address("from"), target, "--delete-src", flag];
+        sync_through(&cluster, [&gateway; 2], &arguments)
+    };
+    let tree = scratch();
+    move_to(text(tree.path()), "--check-new").failure(1, "a file cannot keep");
+    assert_eq!(files(tree.path()).len(), 3);
+
+    move_to(&address("to"), "--force-update").success();
+    for key in ["small", "large"] {
+        assert_eq!(to.get(&key.into()).await.unwrap().attributes, headers);
+        assert!(from.head(&key.into()).await.is_err());
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_copy_admits_no_more_users_than_the_file_that_it_replaces() {
+    let (cluster, url) = volume(&[], &["secret"]);
+    let (mount, tree) = (cluster.mount("vol"), scratch());
+    let path = mount.join("secret");
+    std::os::unix::fs::chown(&path, Some(7), Some(8)).unwrap();
+    fs::set_permissions(&path, PermissionsExt::from_mode(0o640)).unwrap();
+    for destination in [&url, text(&mount.join(""))] {
+        write(tree.path(), "secret", destination.as_bytes());
+        synced(
+            &cluster,
+            &[text(tree.path()), destination, "--force-update"],
+        );
+        assert_eq!(fs::read(&path).unwrap(), destination.as_bytes());
+        let now = fs::metadata(&path).unwrap();
+        assert_eq!((now.uid(), now.gid(), now.mode() & 0o777), (7, 8, 0o640));
+    }
+    mount.unmount();
+}
+
+#[test]
+fn no_command_passes_the_control_characters_of_a_name_on() {
+    const NAME: &str = "odd\x1b[35m\u{9b}";
+    let (cluster, url) = volume(&[], &[&format!("{NAME}/two\nlines")]);
+    let (inside, tree) = (format!("/{NAME}"), scratch());
+    let missing = format!("{url}/{NAME}/missing");
+    for command in [
+        &["quota", "set", &url, "--path", &inside, "--capacity", "1G"][..],
+        &["quota", "list", &url],
+        &["quota", "list", &url, "--json"],
+        &["sync", &url, text(tree.path()), "--dry-run"],
+        &["sync", &missing, text(tree.path())],
+    ] {
+        let ran = cluster.run(command);
+        let shown = format!("{}{}", ran.out, ran.err);
+        assert!(
+            shown.contains(r"odd\u001b[35m\u009b"),
+            "{command:?}: {shown}"
+        );
+        assert!(!shown.contains(['\x1b', '\u{9b}']), "{command:?}: {shown}");
+        assert!(!ran.out.contains("\nlines"), "{command:?}: {shown}");
+    }
 }

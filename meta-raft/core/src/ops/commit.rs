@@ -310,7 +310,7 @@ fn commit_file<V: View>(
     balance.exempt(ino, &inode, reserved);
     inode.size = inode.size.max(file.size_min);
     if writes || inode.size != before.size {
-        extents::content_changed(txn, ino, &mut inode);
+        extents::content_changed(txn, ino, &mut inode)?;
         privileges::drop_capability(txn, ino, &mut inode)?;
     }
     if file.kill_suidgid {

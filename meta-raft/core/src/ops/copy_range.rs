@@ -75,7 +75,7 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
             inline::limit_copy(txn, ino)?;
         }
         inode.size = inode.size.max(target.1);
-        extents::content_changed(txn, ino, &mut inode);
+        extents::content_changed(txn, ino, &mut inode)?;
         privileges::drop_capability(txn, ino, &mut inode)?;
         if op.kill_suidgid {
             privileges::kill_suidgid(&mut inode);

@@ -147,15 +147,19 @@ pub(crate) fn truncate<V: View>(
         balance.settle(txn)?;
     }
     inode.size = new_size;
-    content_changed(txn, ino, inode);
-    Ok(())
+    Ok(content_changed(txn, ino, inode)?)
 }
 
 /// Marks the content as changed by this command.
-pub(crate) fn content_changed<V: View>(txn: &mut Txn<V>, ino: Ino, inode: &mut InodeRecord) {
+pub(crate) fn content_changed<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    inode: &mut InodeRecord,
+) -> Result<(), Corruption> {
     txn.advance_content(inode);
     inode.data_seq = txn.position.seq;
     txn.touch(ino, true, true, false);
+    super::object::end_with_content(txn, ino, inode)
 }
 
 /// Makes [from, to) of a file a hole and returns the last live extent before it, if that is near.

@@ -44,7 +44,7 @@ pub(crate) fn fallocate<V: View>(txn: &mut Txn<V>, op: &v1::Fallocate) -> OpResu
         inode.size = inode.size.max(end);
     }
     if erases || inode.size != size_before {
-        extents::content_changed(txn, ino, &mut inode);
+        extents::content_changed(txn, ino, &mut inode)?;
     }
     privileges::drop_capability(txn, ino, &mut inode)?;
     if op.kill_suidgid {

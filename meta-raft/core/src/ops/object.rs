@@ -4,10 +4,13 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::CORE_LEVEL_REPLACING;
+use heliofs_proto::v1::AttrFlag;
 
 use super::xattr;
 use crate::change::Corruption;
-use crate::keys;
+use crate::keys::{self, Tag};
+use crate::limits::XATTRS_PER_INODE_MAX;
 use crate::records::InodeRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -72,4 +75,33 @@ pub(super) fn write<V: View>(
     xattr::write(txn, ino, inode, NAME, record)?;
     txn.put_inode(ino, inode)?;
     Ok(())
+}
+
+/// Removes the metadata that describes the former content of a file that was put.
+///
+/// Clients store times, digests and keys in user metadata under names of their own, so all of it
+/// ends. The record ends too, so attributes that programs set afterwards stay. The caller writes
+/// the inode.
+pub(super) fn end_with_content<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    inode: &mut InodeRecord,
+) -> Result<(), Corruption> {
+    if !inode.has(AttrFlag::Xattr) || txn.core_level < CORE_LEVEL_REPLACING {
+        return Ok(());
+    }
+    // A shorter record marks a file into which an upload's parts are being joined.
+    if read(txn, ino)?.is_none_or(|record| record.len() < size_of::<u64>()) {
+        return Ok(());
+    }
+    let (from, to) = keys::number_range(txn.volume, Tag::Xattr, ino.0);
+    for (key, _) in txn.scan(&from, &to, XATTRS_PER_INODE_MAX + 1)? {
+        let name = keys::name_of(&key);
+        if name == NAME || name.starts_with(b"user.meta.") || name == "user.http.content-encoding" {
+            xattr::erase(txn, ino, inode, &name)?;
+        }
+    }
+    txn.advance(&mut inode.attr_version);
+    let before = inode.xattr_charge();
+    xattr::charge(txn, ino, inode, before)
 }

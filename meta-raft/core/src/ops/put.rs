@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
+use heliofs_proto::limits::{CORE_LEVEL_REPLACING, PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::{
-    commit, copy_range, create, object, posix_acl, privileges, rename, set_attr, trash, unlink,
-    upload, xattr,
+    commit, copy_range, create, link, object, posix_acl, privileges, rename, set_attr, trash,
+    unlink, upload, xattr,
 };
 use crate::keys;
 use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_OBJECTS};
@@ -24,15 +24,15 @@ struct Mode {
 }
 
 impl Mode {
-    /// `given`: 0 asks for what a program with the usual umask gets.
-    fn of<V: View>(txn: &Txn<V>, kind: FileKind, given: u32) -> Self {
+    /// `given`: 0 asks for what a program with `umask` gets, or with the usual one.
+    fn of<V: View>(txn: &Txn<V>, kind: FileKind, given: u32, umask: Option<u32>) -> Self {
         const UMASK: u32 = 0o022;
         let widest = match kind {
             FileKind::Directory => 0o777,
             _ => 0o666,
         };
         let (mode, umask) = match given {
-            0 if txn.core_level >= CORE_LEVEL_FAST_PATHS => (widest, UMASK),
+            0 if txn.core_level >= CORE_LEVEL_FAST_PATHS => (widest, umask.unwrap_or(UMASK)),
             0 => (widest & !UMASK, 0),
             given => (given, 0),
         };
@@ -47,6 +47,9 @@ impl Mode {
 /// moving a file is refused for.
 pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
     if txn.settings()?.core_level < CORE_LEVEL_OBJECTS {
+        return Err(FsError::NotSupported.into());
+    }
+    if (op.unnamed != 0 || op.umask.is_some()) && txn.core_level < CORE_LEVEL_REPLACING {
         return Err(FsError::NotSupported.into());
     }
     let fits = op.path.len() <= PUT_NAMES_MAX
@@ -154,7 +157,9 @@ fn describe<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
         };
         xattr::set(txn, &set)?;
     }
-    if op.kind() == FileKind::File && !op.etag.is_empty() {
+    // The record also tells that the metadata ends with this content.
+    let has_metadata = txn.core_level >= CORE_LEVEL_REPLACING && !op.xattrs.is_empty();
+    if op.kind() == FileKind::File && (has_metadata || !op.etag.is_empty()) {
         let mut inode = txn.named_inode(ino)?;
         let record = object::record(inode.data_seq, &op.etag);
         object::write(txn, ino, &mut inode, record)?;
@@ -186,6 +191,7 @@ fn directory<V: View>(
     mode: u32,
     why: &'static [u8],
 ) -> OpResult<Ino> {
+    let mode = Mode::of(txn, FileKind::Directory, mode, None);
     let ino = make(txn, place, FileKind::Directory, mode)?;
     let mut inode = txn.named_inode(ino)?;
     object::write(txn, ino, &mut inode, Bytes::from_static(why))?;
@@ -196,9 +202,8 @@ fn make<V: View>(
     txn: &mut Txn<V>,
     (parent, name): (Ino, &Bytes),
     kind: FileKind,
-    mode: u32,
+    Mode { mode, umask }: Mode,
 ) -> OpResult<Ino> {
-    let Mode { mode, umask } = Mode::of(txn, kind, mode);
     let create = v1::Create {
         parent: parent.0,
         name: name.clone(),
@@ -233,9 +238,7 @@ fn file<V: View>(
             Some(_) => format!("\x01put-{}", txn.position.seq).into(),
             None => name.clone(),
         };
-        let ino = make(txn, (parent, &called), FileKind::File, op.mode)?;
-        fill(txn, op, ino)?;
-        (ino, parent, called)
+        (bring(txn, op, (parent, &called))?, parent, called)
     } else {
         (
             adopt(txn, op, parent)?,
@@ -260,6 +263,27 @@ fn file<V: View>(
     Ok((ino, rename::rename(txn, &rename)?))
 }
 
+/// Makes a file with its content under a vacant name, or links the unnamed file there.
+fn bring<V: View>(txn: &mut Txn<V>, op: &v1::Put, (parent, name): (Ino, &Bytes)) -> OpResult<Ino> {
+    if op.unnamed == 0 {
+        let mode = Mode::of(txn, FileKind::File, op.mode, op.umask);
+        let ino = make(txn, (parent, name), FileKind::File, mode)?;
+        fill(txn, op, ino)?;
+        return Ok(ino);
+    }
+    let has_content = op.source.is_some() || !op.extents.is_empty();
+    if has_content || txn.inode(Ino(op.unnamed))?.nlink != 0 {
+        return Err(FsError::Invalid.into());
+    }
+    let link = v1::Link {
+        ino: op.unnamed,
+        parent: parent.0,
+        name: name.clone(),
+    };
+    link::link(txn, &link)?;
+    Ok(Ino(op.unnamed))
+}
+
 /// Gives a new file its content.
 fn fill<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
     match op.source {
@@ -279,7 +303,7 @@ fn fill<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
 
 /// Gives a file that was prepared elsewhere the enclosure, group and ACL of a file that is made in `parent`.
 fn adopt<V: View>(txn: &mut Txn<V>, op: &v1::Put, parent: Ino) -> OpResult<Ino> {
-    let Mode { mode, umask } = Mode::of(txn, FileKind::File, op.mode);
+    let Mode { mode, umask } = Mode::of(txn, FileKind::File, op.mode, op.umask);
     let entry = txn.entry(Ino(op.from_parent), &op.from_name)?;
     let ino = entry.ok_or(FsError::Stale)?.ino;
     let (mut inode, dir) = (txn.named_inode(ino)?, txn.named_inode(parent)?);

@@ -45,7 +45,7 @@ pub(crate) fn share<V: View>(txn: &mut Txn<V>, op: &v1::ShareExtents) -> OpResul
         inline::limit_copy(txn, ino)?;
     }
     inode.size = inode.size.max(op.size_min);
-    extents::content_changed(txn, ino, &mut inode);
+    extents::content_changed(txn, ino, &mut inode)?;
     privileges::drop_capability(txn, ino, &mut inode)?;
     (inode.mtime, inode.ctime) = (txn.time, txn.time);
     txn.put_inode(ino, &inode)?;

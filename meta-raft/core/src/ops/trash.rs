@@ -19,7 +19,7 @@ use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
 /// The trash's name in the root.
-pub const NAME: &[u8] = b".trash";
+pub const NAME: &[u8] = heliofs_proto::names::TRASH.as_bytes();
 
 /// How the names of symlinks in an hour begin that list, as their targets, what entries of the trash can't hold: names of files that
 /// lived on under others, and names that were cut. `<parent>-<inode>-<name>`, with slashes between them. The leader makes them.

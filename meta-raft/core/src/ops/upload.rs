@@ -16,7 +16,7 @@ use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
 /// The directory in a bucket that holds its uploads.
-const UPLOADS: &[u8] = b".heliofs-uploads";
+const UPLOADS: &[u8] = heliofs_proto::names::UPLOADS.as_bytes();
 
 /// The mode that gateways give an upload. They give none to the directory of a key, which can
 /// contain [`UPLOADS`] too.

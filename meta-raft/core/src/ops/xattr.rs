@@ -58,7 +58,7 @@ pub(crate) fn remove<V: View>(txn: &mut Txn<V>, op: &v1::RemoveXattr) -> OpResul
 }
 
 /// Charges the inode's quotas for its attributes, up to `bytes_max`. The caller writes the inode.
-fn charge<V: View>(
+pub(super) fn charge<V: View>(
     txn: &mut Txn<V>,
     ino: Ino,
     inode: &mut InodeRecord,

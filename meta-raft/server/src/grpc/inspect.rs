@@ -39,7 +39,7 @@ const PATHS_MAX: usize = 256;
 const PATH_BYTES_MAX: usize = 4096;
 
 /// See `heliofs snapshot`.
-const SNAPSHOTS: &[u8] = b".snapshots";
+const SNAPSHOTS: &[u8] = heliofs_proto::names::SNAPSHOTS.as_bytes();
 const SNAPSHOT_SOURCE: &[u8] = b"trusted.heliofs.source";
 
 /// However many people look, inspections take at most two cores from the node. Reads of quotas

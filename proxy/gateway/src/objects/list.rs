@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::names::is_internal;
 use heliofs_proto::v1::{self, FileKind};
 
 use super::{Error, Object, Objects, name};
@@ -73,6 +74,19 @@ fn behind(group: &str) -> Bytes {
     [group.as_bytes(), b"\xff"].concat().into()
 }
 
+/// The start of `key` up to its first internal name that `prefix` does not spell out, with the
+/// slash after that name.
+fn internal_part<'a>(key: &'a str, prefix: &str, is_volume_root: bool) -> Option<&'a str> {
+    let mut end = 0;
+    key.split_inclusive('/').find_map(|part| {
+        let is_in_root = is_volume_root && end == 0;
+        let (name, start) = (part.trim_end_matches('/'), end);
+        end += part.len();
+        let is_named = prefix.len() >= start + name.len();
+        (!is_named && is_internal(name.as_bytes(), is_in_root)).then(|| &key[..end])
+    })
+}
+
 impl Objects {
     /// Errors: `NoBucket`.
     pub async fn list(&self, bucket: &str, ask: &Ask) -> Result<Page, Error> {
@@ -83,7 +97,9 @@ impl Objects {
         if ask.max == 0 {
             return Ok(page);
         }
+        let is_volume_root = top == Ino::ROOT && self.session().welcome().directory == 0;
         loop {
+            let mut skipped = Bytes::new();
             let question = v1::ListKeys {
                 directory: top.0,
                 prefix: ask.prefix.clone().into(),
@@ -98,6 +114,12 @@ impl Objects {
                 let Ok(key) = std::str::from_utf8(&found.key) else {
                     continue;
                 };
+                if let Some(internal) = internal_part(key, &ask.prefix, is_volume_root) {
+                    if internal.ends_with('/') {
+                        skipped = behind(internal);
+                    }
+                    continue;
+                }
                 let group = group(key, ask);
                 let entry = match group {
                     Some(group) if page.prefixes.last().is_some_and(|last| last == group) => {
@@ -118,7 +140,7 @@ impl Objects {
                 return Ok(page);
             }
             let shown = page.prefixes.last().map(|group| behind(group));
-            after = found.next.max(shown.unwrap_or_default());
+            after = found.next.max(shown.unwrap_or_default()).max(skipped);
         }
     }
 
@@ -149,6 +171,17 @@ impl Objects {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_internal_name_is_left_out_unless_the_prefix_names_it() {
+        assert_eq!(internal_part(".trash/1/a", ".tr", true), Some(".trash/"));
+        assert_eq!(internal_part(".trash/1/a", ".trash", true), None);
+        assert_eq!(internal_part(".trash/1/a", "", false), None);
+        assert_eq!(internal_part("a/.trash/b", "", true), None);
+        let key = "a/.heliofs-sync.1";
+        assert_eq!(internal_part(key, "a/", false), Some(key));
+        assert_eq!(internal_part("v/.heliofs-volume", "", false), None);
+    }
 
     #[test]
     fn keys_are_grouped_by_what_follows_the_prefix() {

@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use super::error::Error;
 
 /// Where uploads in parts are kept, in the directory that their bucket is. No key begins with it, and no listing shows it.
-pub const UPLOADS: &str = ".heliofs-uploads";
+pub const UPLOADS: &str = heliofs_proto::names::UPLOADS;
 
 /// A key that a file or a directory can have.
 #[derive(Clone, Debug, PartialEq, Eq)]

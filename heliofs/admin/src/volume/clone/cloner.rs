@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::names::CLONE_PREFIX;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, FsError};
 use heliofs_sdk::internal::units;
@@ -249,7 +250,7 @@ impl<'a> Cloner<'a> {
         parent: u64,
         name: &Bytes,
     ) -> Result<bool> {
-        let hidden = Bytes::from(format!(".heliofs-clone-{}", units::random_hex()));
+        let hidden = Bytes::from(format!("{CLONE_PREFIX}{}", units::random_hex()));
         let outcome = async {
             let copied = tree.run(top, parent, &hidden);
             let directory = match self.target.kind {

@@ -5,7 +5,7 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 
 /// The directory of the root that snapshots are in.
-pub(crate) const DIRECTORY: &str = ".snapshots";
+pub(crate) const DIRECTORY: &str = heliofs_proto::names::SNAPSHOTS;
 
 /// Keeps what it is a snapshot of.
 pub(crate) const SOURCE: &[u8] = b"trusted.heliofs.source";

@@ -176,12 +176,14 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         return output::line(format_args!("registered token {name} ({rights})"));
     }
     // Apart from the text, so that this can be written to a file.
-    eprintln!("token {name} ({rights}); its secret is shown only now:");
+    output::note(format_args!(
+        "token {name} ({rights}); its secret is shown only now:"
+    ));
     if created.is_gateway_key {
-        eprintln!(
+        output::note(format_args!(
             "for gateways, its access key is {name}, its secret key {}",
             created.secret_key
-        );
+        ));
     }
     output::line(created.token)
 }

@@ -65,11 +65,11 @@ pub(super) async fn list(backup: Backup, json: bool) -> Outcome {
         return print_result(&listed);
     }
     if listed.obsolete_files > 0 {
-        eprintln!(
+        output::note(format_args!(
             "note: obsolete files that the leader has not deleted yet: {}. If they stay and the \
              bucket is not immutable, allow the nodes to delete objects",
             listed.obsolete_files
-        );
+        ));
     }
     if listed.windows.is_empty() {
         return output::line("nothing can be restored yet");

@@ -47,7 +47,10 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         output::print_json(&json!(verified))?;
     } else {
         for difference in &verified.found.differences {
-            output::line(format_args!("{}: {}", difference.record, difference.how))?;
+            output::line(output::name(format!(
+                "{}: {}",
+                difference.record, difference.how
+            )))?;
         }
     }
     if verified.found.differ > 0 {

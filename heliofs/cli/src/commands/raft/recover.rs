@@ -98,7 +98,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     if options.force || options.i_know_the_others_are_dead {
         // That the other nodes are dead says nothing about the backup that they have written.
         for doubt in &unread {
-            eprintln!("warning: {doubt}");
+            output::note(format_args!("warning: {doubt}"));
         }
     }
     if !options.force {
@@ -124,7 +124,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
                     "nothing was changed; if this is not a network partition, use --i-know-the-others-are-dead",
 ));
             }
-            eprintln!("note: {why}");
+            output::note(format_args!("note: {why}"));
         }
     }
     if options.dry_run {

@@ -1,0 +1,53 @@
+//! Finds the keys of a listing that `object_store` would report under the name of another object.
+//!
+//! It drops a slash at either end of a key. That is harmless only for an empty object that stands
+//! for a directory.
+
+use object_store::ObjectMeta;
+
+/// All keys of a page in their order, and whether each is misread.
+#[derive(Clone, Debug)]
+pub(in crate::object) struct Keys(Vec<(String, bool)>);
+
+impl Keys {
+    /// Reads an XML listing of S3, GCS or Azure. `None`: no key is misread.
+    pub(in crate::object) fn of(listing: &str) -> Option<Self> {
+        let (entry, name, size) = if listing.contains("<Blobs>") {
+            ("<Blob>", "<Name>", "<Content-Length>")
+        } else {
+            ("<Contents>", "<Key>", "<Size>")
+        };
+        let keys = listing.split(entry).skip(1).filter_map(|entry| {
+            let key = text_after(entry, name)?;
+            Some((key, is_misread(key, text_after(entry, size) == Some("0"))))
+        });
+        keys.clone().any(|(_, is_misread)| is_misread).then(|| {
+            let text = |key| quick_xml::escape::unescape(key).unwrap_or(key.into());
+            Self(keys.map(|(key, it)| (text(key).into_owned(), it)).collect())
+        })
+    }
+
+    /// Removes the misread keys from `objects`, and returns them as they really are.
+    pub(super) fn take_misread(&self, objects: &mut Vec<ObjectMeta>) -> Vec<String> {
+        let (mut keys, mut misread) = (self.0.iter(), Vec::new());
+        objects.retain(|object| {
+            // `object_store` leaves some entries out, such as Azure's directories.
+            match keys.find(|(key, _)| key.trim_matches('/') == object.location.as_ref()) {
+                Some((key, true)) => {
+                    misread.push(key.clone());
+                    false
+                }
+                _ => true,
+            }
+        });
+        misread
+    }
+}
+
+pub(super) fn is_misread(key: &str, is_empty: bool) -> bool {
+    key.starts_with('/') || key.ends_with('/') && !is_empty
+}
+
+fn text_after<'a>(xml: &'a str, tag: &str) -> Option<&'a str> {
+    xml.split_once(tag)?.1.split('<').next()
+}

@@ -1,0 +1,55 @@
+//! Creates a local file that admits no more users than the one that it will replace.
+
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
+use rustix::io::Errno;
+
+const ACL: &str = "system.posix_acl_access";
+
+/// Creates `path` with the access of the regular file `replaced`, if there is one.
+pub(super) fn create_like(path: &Path, replaced: &Path) -> io::Result<File> {
+    let old = match fs::symlink_metadata(replaced) {
+        Ok(old) if old.is_file() => old,
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => return File::create_new(path),
+    };
+    let mut options = File::options();
+    let file = options
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    // The file stays private in that case. Some file systems have no owners or modes at all.
+    if let Err(error) = pass_on(&old, replaced, &file) {
+        tracing::warn!(path = %replaced.display(), %error, "cannot keep the permissions of a file");
+    }
+    Ok(file)
+}
+
+fn pass_on(old: &Metadata, replaced: &Path, file: &File) -> io::Result<()> {
+    // Only root can give a file away, and others can choose only among their own groups.
+    let has_group = fchown(file, Some(old.uid()), Some(old.gid()))
+        .or_else(|_| fchown(file, None, Some(old.gid())))
+        .is_ok();
+    let mut acl = vec![0; heliofs_proto::limits::XATTR_VALUE_BYTES_MAX];
+    let passed = match lgetxattr(replaced, ACL, &mut acl[..]) {
+        Ok(length) if has_group => fsetxattr(file, ACL, &acl[..length], XattrFlags::empty()),
+        Ok(_) | Err(Errno::NODATA) => fremovexattr(file, ACL),
+        Err(errno) => Err(errno),
+    };
+    match passed {
+        Ok(()) | Err(Errno::NODATA | Errno::NOTSUP) => {}
+        Err(errno) => return Err(errno.into()),
+    }
+    let mut mode = old.mode() & 0o777;
+    if !has_group {
+        // The members of the new group get what they had as other users.
+        mode = mode & 0o707 | (mode & 0o007) << 3;
+    }
+    file.set_permissions(Permissions::from_mode(mode))
+}

@@ -1,0 +1,89 @@
+"""Walks over a tree of directories."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ._filesystem import HelioFileSystem
+
+Info = dict[str, Any]
+
+
+def raise_unless_missing(error: OSError) -> None:
+    """Only these errors mean that nothing is there.
+
+    fsspec's defaults take any error for that, so an outage would look like a missing checkpoint or
+    a smaller dataset.
+    """
+    if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG):
+        raise error
+
+
+@contextmanager
+def unless_missing() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise_unless_missing(error)
+
+
+def check_depth(maxdepth: int | None) -> None:
+    if maxdepth is not None and maxdepth < 1:
+        raise ValueError("maxdepth must be at least 1")
+
+
+class Walk:
+    """Yields each directory with its subdirectories and its other entries, like `os.walk`."""
+
+    def __init__(
+        self,
+        fs: HelioFileSystem,
+        topdown: bool,
+        follow_links: bool,
+        on_error: Callable[[OSError], object],
+    ) -> None:
+        self._fs = fs
+        self._topdown = topdown
+        self._follow_links = follow_links
+        self._on_error = on_error
+
+    def levels(
+        self, path: str, maxdepth: int | None, detail: bool, above: frozenset[int] = frozenset()
+    ) -> Iterator[tuple[str, Any, Any]]:
+        """`above` has the inodes of the directories that lead to `path`."""
+        try:
+            if self._follow_links:
+                above |= {self._fs.info(path)["ino"]}
+            directories, files = self._list(path, above)
+        except OSError as error:
+            self._on_error(error)
+            return
+        level = (path, directories, files) if detail else (path, list(directories), list(files))
+        if self._topdown:
+            yield level
+        if maxdepth != 1:
+            # The caller may have removed some of the names.
+            for name in level[1]:
+                yield from self.levels(f"{path}/{name}", maxdepth and maxdepth - 1, detail, above)
+        if not self._topdown:
+            yield level
+
+    def _list(self, path: str, above: frozenset[int]) -> tuple[dict[str, Info], dict[str, Info]]:
+        directories, files = {}, {}
+        for info in self._fs.ls(path, detail=True):
+            if info["type"] == "link" and self._follow_links:
+                with unless_missing():
+                    target = self._fs.info(info["name"])
+                    info = info if target["ino"] in above else target
+            name = "" if info["name"] == path else os.path.basename(info["name"])
+            if info["type"] != "directory":
+                files[name] = info
+            # A link has led above the start of the walk, which would now run in a circle.
+            elif info["ino"] not in above:
+                directories[name] = info
+        return directories, files

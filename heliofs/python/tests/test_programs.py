@@ -1,0 +1,133 @@
+"""Whole programs, which do not always close their files, and which may fail or be interrupted."""
+
+import signal
+import subprocess
+import sys
+import textwrap
+
+import fsspec
+import pytest
+from cluster import PATIENCE
+
+PRELUDE = """
+import atexit, sys
+late = []
+atexit.register(lambda: [step() for step in late])
+import bz2, contextlib, gc, gzip, io, json, multiprocessing, pickle, threading, zipfile, fsspec
+url, fs = sys.argv[1], fsspec.filesystem("helio")
+"""
+
+# How the file is read, and the program.
+STORING = {
+    "gzip": ("gzip", 'with gzip.open(fs.open(url, "wb"), "wb") as f: f.write(b"new")'),
+    "gzip text": ("gzip", 'with gzip.open(fs.open(url, "wb"), "wt") as f: f.write("new")'),
+    "bz2": ("bz2", 'f = bz2.open(fs.open(url, "wb"), "wb"); f.write(b"new"); f.close()'),
+    "zip": ("zip", 'with zipfile.ZipFile(fs.open(url, "wb"), "w") as f: f.writestr("a", "new")'),
+    "temporary": (None, 'fs.open(url, "wb").write(b"new")'),
+    "argument": (None, 'print("new", end="", file=fs.open(url, "w"))'),
+    "compression": ("gzip", 'fs.open(url, "w", compression="gzip").write("new")'),
+    "open file": (
+        "gzip",
+        'f = fsspec.open(url, "w", compression="gzip").open(); f.write("new"); f.close()',
+    ),
+    "dropped wrapper": (None, 'with fs.open(url, "wb") as f: io.TextIOWrapper(f).write("new")'),
+    "exit handler": (None, 'f = fs.open(url, "wb"); f.write(b"new"); late.append(f.close)'),
+    "late connection": (None, 'late.append(lambda: fs.pipe(url, b"new"))'),
+    "finalizer": ("zip", 'z = fsspec.filesystem("zip", fo=url, mode="w"); z.pipe("a", b"new")'),
+    "worker's thread": (
+        None,
+        """
+        def save(file):
+            threading.main_thread().join()
+            with file:
+                file.write(b"new")
+        def work():
+            threading.Thread(target=save, args=[fs.open(url, "wb")]).start()
+        multiprocessing.get_context("fork").Process(target=work).start()
+        """,
+    ),
+}
+
+FAILING = {
+    "gzip": 'with gzip.open(fs.open(url, "wb"), "wb") as f: f.write(b"half"); 1 / 0',
+    "exit": 'with gzip.open(fs.open(url, "wb"), "wb") as f: f.write(b"half"); sys.exit()',
+    "argument": 'fs.open(url, "wb").write(1 / 0)',
+    "C function": 'pickle.dump([bytes(1 << 20), lambda: 0], fs.open(url, "wb"))',
+    "uncaught": 'f = fs.open(url, "w"); f.write("half"); 1 / 0',
+    "never closed": 'f = fs.open(url, "w"); f.write("half")',
+    "suppressed": 'with contextlib.suppress(TypeError): json.dump([1, fs], fs.open(url, "w"))',
+    "caught by the caller": """
+        def save():
+            f = gzip.open(fs.open(url, "wb"), "wb"); f.write(b"half"); 1 / 0; f.close()
+        try: save()
+        except Exception as error: pass
+        """,
+    "caught by the function": """
+        def save():
+            try: f = fs.open(url, "w"); f.write("half"); 1 / 0; f.close()
+            except Exception: pass
+        save()
+        """,
+    "collected": """
+        def save():
+            try: f = fs.open(url, "wb"); f.write(b"half"); 1 / 0; f.close()
+            except Exception as error: kept = error
+        save()
+        gc.collect()
+        """,
+    "aborted": """
+        class Job:
+            def __init__(self): self.file = fs.open(url, "w"); self.file.write("half")
+            def abort(self): self.file = None
+        Job().abort()
+        """,
+}
+
+
+def start(program, url, **options):
+    command = [sys.executable, "-c", PRELUDE + textwrap.dedent(program), url]
+    return subprocess.Popen(command, text=True, stderr=subprocess.PIPE, **options)
+
+
+@pytest.mark.parametrize("name", STORING)
+def test_a_program_that_succeeds_has_stored_its_file(root, name):
+    compression, program = STORING[name]
+    process = start(program, f"helio://{root}/a")
+    assert (process.communicate(timeout=PATIENCE)[1], process.returncode) == ("", 0)
+    with fsspec.open(f"helio://{root}/a", compression=compression) as file:
+        assert file.read() == b"new"
+
+
+@pytest.mark.parametrize("name", FAILING)
+def test_a_write_that_did_not_finish_keeps_the_former_file_and_says_so(fs, root, name):
+    fs.pipe(f"{root}/a", b"old")
+    errors = start(FAILING[name], f"helio://{root}/a").communicate(timeout=PATIENCE)[1]
+    assert fs.cat(f"{root}/a") == b"old"
+    assert "discarded" in errors
+
+
+@pytest.mark.parametrize("mode", ["wb", "ab"])
+def test_one_ctrl_c_ends_a_program_while_the_cluster_is_stopped(cluster, root, mode):
+    program = f"""
+        import signal
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        with fsspec.open(url, "{mode}") as file:
+            file.write(bytes(1 << 20))
+            print(flush=True)
+            input()
+            threading.Timer(0.3, signal.pthread_kill, [threading.get_ident(), 2]).start()
+            fs.mkdir(url + "-directory")
+        """
+    process = start(program, f"helio://{root}/a", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    process.stdout.readline()
+    try:
+        for node in cluster.nodes.values():
+            node.send_signal(signal.SIGSTOP)
+        errors = process.communicate("\n", timeout=PATIENCE)[1]
+    finally:
+        process.kill()
+        for node in cluster.nodes.values():
+            node.send_signal(signal.SIGCONT)
+    assert process.returncode == -signal.SIGINT
+    # The exit did not wait for the client to give up.
+    assert "session will expire" in errors
