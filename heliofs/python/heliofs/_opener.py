@@ -21,9 +21,9 @@ class Opener:
         # A reference to a frame would keep its variables alive, and so the file.
         self._calls = {_identity(it): _instruction(it) for it in _outwards(sys._getframe(1))}
 
-    def is_in_later_call(self, frame: FrameType | None) -> bool:
-        """Whether `frame` was among them, and has gone on to make another call."""
-        for frame in _outwards(frame):
+    def is_in_later_call(self, innermost: FrameType | None) -> bool:
+        """Whether that frame was among them, and has gone on to make another call."""
+        for frame in _outwards(innermost):
             if (opened_at := self._calls.get(_identity(frame))) is not None:
                 now = _instruction(frame)
                 return now != opened_at and "CALL" in dis.opname[frame.f_code.co_code[now]]

@@ -50,8 +50,11 @@ class Calls:
     def simple(self):
         method, arguments = self.random.choice(
             [
-                *[(it, {}) for it in "exists isdir isfile islink cat_file head tail".split()],
-                *[(it, {}) for it in "mkdir makedirs rmdir rm_file rm touch".split()],
+                *[
+                    (it, {})
+                    for it in ["exists", "isdir", "isfile", "islink", "cat_file", "head", "tail"]
+                ],
+                *[(it, {}) for it in ["mkdir", "makedirs", "rmdir", "rm_file", "rm", "touch"]],
                 ("mkdir", {"create_parents": False}),
                 ("makedirs", {"exist_ok": True}),
                 ("touch", {"truncate": False}),
