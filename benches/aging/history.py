@@ -98,6 +98,10 @@ class History:
                 self._source.leader()
 
     def _maintain(self) -> None:
+        # The cluster would keep data for such a session until it expires.
+        sessions = self._source.command("status", self._url)["mounts"]
+        if absent := [it for it in sessions if not it["connected"] and it["silent_ms"] > 1000]:
+            print(f"clients have not ended or resumed their sessions: {absent}", file=sys.stderr)
         self._compacted_by_command += self._source.command("compact", self._url)["written_bytes"]
 
         def is_clean(url: str, bucket: str) -> bool:

@@ -1,4 +1,4 @@
-//! The names that heliofs itself uses in a volume, and which of them walks leave out.
+//! The names that have a meaning to heliofs itself in a volume, and which of them walks leave out.
 
 /// The trash, in the root directory.
 pub const TRASH: &str = ".trash";
@@ -32,4 +32,10 @@ pub fn is_internal(name: &[u8], is_in_volume_root: bool) -> bool {
     name == UPLOADS.as_bytes()
         || prefixes.iter().any(|it| name.starts_with(it.as_bytes()))
         || is_in_volume_root && is_reserved_in_root(name)
+}
+
+/// Whether an extended attribute of an object ends when a program changes the content. Clients
+/// store times, digests and keys in user metadata under names of their own, so all of that ends.
+pub fn describes_content(attribute: &[u8]) -> bool {
+    attribute.starts_with(b"user.meta.") || attribute == b"user.http.content-encoding"
 }

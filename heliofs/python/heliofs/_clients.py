@@ -4,15 +4,17 @@ fsspec creates a file system object for each thread. They share one client for e
 of options, because a client has a session and buffers.
 """
 
+import importlib
 import multiprocessing
 import os
+import sys
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from multiprocessing import util
 
 from ._files import Writer
-from ._native import Volume, end_sessions
+from ._native import Volume, abort_outage_waits, end_sessions
 
 
 class Clients:
@@ -63,4 +65,13 @@ class Clients:
                     closing.callback(client.close)
 
 
+def _before_threads_are_joined() -> None:
+    if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+        abort_outage_waits()
+
+
 CLIENTS = Clients()
+# These hooks run in reverse order, and that of thread pools joins their threads.
+with suppress(RuntimeError):  # The exit has begun already.
+    importlib.import_module("concurrent.futures.thread")
+    threading._register_atexit(_before_threads_are_joined)  # type: ignore[attr-defined]

@@ -11,10 +11,11 @@ import threading
 import warnings
 import weakref
 from functools import partial
+from types import FrameType
 from typing import IO, TYPE_CHECKING, Any, ClassVar
 
+from ._handover import Handover
 from ._native import OnDrop, Sink, Source
-from ._opener import Opener
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
@@ -103,6 +104,8 @@ class Writer(io.RawIOBase):
     # A program may write and close a file during its exit, when this module's globals are gone.
     _getpid = staticmethod(os.getpid)
     _handled_exception = staticmethod(sys.exception)
+    _getframe = staticmethod(sys._getframe)
+    _is_finalizing = staticmethod(sys.is_finalizing)
     _piece = WRITE_BYTES
 
     def __init__(self, path: str, mode: str, sink: Sink, autocommit: bool) -> None:
@@ -117,7 +120,7 @@ class Writer(io.RawIOBase):
         # A handler of an exception may itself save a file.
         self._exception_at_open = sys.exception()
         self._is_incomplete = False
-        self._opener = Opener()
+        self._handover = Handover()
         # The cycle collector clears this before it calls `__del__`.
         self._self = weakref.ref(self, id)
         self._on_drop: OnDrop | None = None
@@ -166,7 +169,15 @@ class Writer(io.RawIOBase):
                     sink.write(view[start : start + self._piece])
             self._position += len(view)
             self._is_incomplete = False
+            self._note_writer(self._getframe().f_back)
         return len(view)
+
+    def _note_writer(self, writer: FrameType | None) -> None:
+        """Wrappers write their last bytes in `close`, or in a function that it calls."""
+        self._handover.is_closing = False
+        for frame in (writer, writer and writer.f_back):
+            if frame and frame.f_code.co_name == "close" and not self._is_finalizing():
+                self._handover.note_close(frame)
 
     def _drain(self, sink: Sink) -> None:
         if self._buffer:
@@ -203,6 +214,8 @@ class Writer(io.RawIOBase):
 
     def discard(self) -> None:
         """Closes the file without publishing it."""
+        if self._sink is not None:
+            self._sink.settle()
         self._sink = None
         self._exception_at_open = None
         if self._on_drop is not None:
@@ -251,22 +264,26 @@ class Writer(io.RawIOBase):
             return
         is_stored = not self._is_incomplete and (self.mode == "ab" or self._is_handed_over())
         # The rest waits until the file is freed, because another finalizer may yet use it.
-        sink = self._sink if is_stored else None
-        self._on_drop = OnDrop(partial(_dropped, self.path, self.mode, sink, self._buffer))
+        rest = self._buffer if is_stored else None
+        self._on_drop = OnDrop(partial(_dropped, self.path, self.mode, self._sink, rest))
 
     def _is_handed_over(self) -> bool:
         """Whether the call that drops this file has finished writing it."""
         return (
             self._autocommit
+            and not self._is_finalizing()
             and self._self() is not None
             and self._exception() is None
-            and self._opener.is_in_later_call(sys._getframe(1).f_back)
+            and self._handover.is_finished(sys._getframe(1).f_back)
         )
 
 
-def _dropped(path: str, mode: str, sink: Sink | None, rest: bytearray, is_raising: bool) -> None:
-    if sink is None or (is_raising and mode != "ab"):
-        _warn(path, "was never closed, so its unflushed writes are discarded")
+def _dropped(path: str, mode: str, sink: Sink, rest: bytearray | None, is_raising: bool) -> None:
+    if rest is None or (is_raising and mode != "ab"):
+        # Otherwise the extension module reports it.
+        if not sys.is_finalizing():
+            sink.settle()
+            _warn(path, "was never closed, so its unflushed writes are discarded")
     elif mode == "ab" and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
         _close_promptly(path, sink, rest)
     else:

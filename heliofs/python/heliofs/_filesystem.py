@@ -161,13 +161,18 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         detail: bool = False,
         **kwargs: Any,
     ) -> Any:
-        """Lists a tree. With `withdirs`, it also enters links to directories.
+        """Lists a tree. With both `withdirs` and `detail`, it also enters links to directories.
 
-        That is how patterns, copies and pyarrow find their files, and they would otherwise miss a
-        linked partition without an error. A list of files alone is often passed to `rm`.
+        That is how pyarrow finds the files of a dataset, and it follows links on a mount too. Other
+        listings do not, because programs pass them to `rm`.
         """
-        kwargs.setdefault("follow_links", withdirs)
+        kwargs.setdefault("follow_links", withdirs and detail)
         return super().find(path, maxdepth, withdirs, detail, **kwargs)
+
+    def glob(self, path: str, maxdepth: int | None = None, **kwargs: Any) -> Any:
+        """Expands a pattern. It enters links to directories only with `follow_links=True`."""
+        kwargs.setdefault("follow_links", False)
+        return super().glob(path, maxdepth, **kwargs)
 
     def mkdir(self, path: str, create_parents: bool = True, **kwargs: Any) -> None:
         client, inner = self._locate(path)
@@ -195,8 +200,8 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """Removes files, and with `recursive` also directories. Links are not followed."""
         check_depth(maxdepth)
-        paths = self._matches(path, follow_links=False, maxdepth=maxdepth)
-        # A pattern or a listing may have found these paths through a link.
+        paths = self._matches(path, maxdepth=maxdepth)
+        # A listing may have found these paths through a link.
         links = {it for it in _ancestors_among(paths) if self.islink(it)}
         for each in reversed(paths):
             if not links.isdisjoint(_ancestors(each)):
@@ -215,8 +220,10 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         for name, info in sorted(found.items(), reverse=True):
             if info["type"] != "directory":
                 remove(name)
-            elif not self.ls(name, detail=False):
-                self.rmdir(name)
+                continue
+            client, inner = self._locate(name)
+            if not client.read_dir(inner, True):
+                client.remove_dir(inner)
 
     def _matches(self, path: str | list[str], **kwargs: Any) -> list[str]:
         """Expands patterns. The name of an existing file, such as `a[1]`, means only that file."""
@@ -243,8 +250,11 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if isinstance(path2, list):
             sources, targets = path1 if isinstance(path1, list) else [path1], path2
         else:
-            sources = self._matches(path1, follow_links=False, maxdepth=maxdepth)
+            sources = self._matches(path1, maxdepth=maxdepth)
             target = self._strip_protocol(path2)
+            # What is below a directory moves with it.
+            tops = _ancestors_among(sources)
+            sources = [it for it in sources if tops.isdisjoint(_ancestors(it))]
             if sources == [target] and self.lexists(target):
                 return
             if (
@@ -269,9 +279,14 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         # Without a source, the target's parents must not be created.
         if old.client.lstat(old.path)["type"] != "directory" or maxdepth is None:
             move(old, self._locate(target))
-        else:
-            self.makedirs(target, exist_ok=True)
-            self._empty(source, maxdepth, lambda it: self._move(it, target + it[len(source) :]))
+            return
+        found = self.find(source, maxdepth, withdirs=True, detail=True, follow_links=False)
+        for name, info in found.items():
+            old, new = self._locate(name), self._locate(copy := target + name[len(source) :])
+            if info["type"] == "directory" and not self.isdir(copy):
+                new.client.create_dir_all(new.path)
+                old.client.copy_attributes(old.path, new.client, new.path)
+        self._empty(source, maxdepth, lambda it: self._move(it, target + it[len(source) :]))
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
         """Copies a file atomically. Inside a volume it shares the stored data."""
@@ -406,12 +421,13 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, path: str | list[str], recursive: bool = False, on_error: str = "raise", **kwargs: Any
     ) -> bytes | dict[str, bytes | OSError]:
         """Reads one file, or reads several concurrently into a dictionary."""
-        paths = self._matches(path)
+        links = {"follow_links": kwargs.pop("follow_links", False)}
+        paths = self._matches(path, **links)
         if recursive:
             paths = [
                 file
                 for top in paths
-                for file in (self.find(top, follow_links=True) if self.isdir(top) else [top])
+                for file in (self.find(top, **links) if self.isdir(top) else [top])
             ]
         if paths == [self._strip_protocol(path)]:
             return self.cat_file(paths[0], **kwargs)

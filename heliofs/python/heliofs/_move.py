@@ -25,6 +25,8 @@ def copy_file(source: Place, target: Place) -> None:
         source.client.copy(source.path, target.path)
         return
     reader, writer = source.client.open(source.path), target.client.replace(target.path)
+    # The caller gets any error.
+    writer.settle()
     for offset in range(0, reader.size, PIECE_BYTES):
         writer.write(memoryview(reader.read(offset, min(PIECE_BYTES, reader.size - offset))))
     writer.commit(False)
@@ -50,8 +52,11 @@ def move(source: Place, target: Place) -> None:
         client.chmod(staging.path, 0o700)
         copied = list(_copy(source, staging.join("copy"), hidden))
         client.rename(staging.join("copy").path, target.path)
-    finally:
+    except Exception:
+        # After Ctrl-C this is left out, because the cluster may be unreachable.
         client.remove_dir_all(staging.path)
+        raise
+    client.remove_dir(staging.path)
     for path, before in copied:
         _remove_unchanged(Place(source.client, path), before)
 

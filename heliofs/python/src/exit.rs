@@ -3,38 +3,72 @@
 //! Other clients would wait for the leases of a session that was not ended.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::future::join_all;
 use heliofs_proto::process::PerProcess;
 use heliofs_sdk::Volume;
+use heliofs_sdk::internal::python::is_in_contact;
 use pyo3::exceptions::PyImportError;
 use pyo3::prelude::*;
 
-use crate::runtime::{GRACE, running, wait, was_interrupted};
+use crate::runtime::{GRACE, note_interruption, running, wait, was_interrupted};
 
-static OPEN: PerProcess<Mutex<HashMap<u64, Volume>>> = PerProcess::lazy();
+#[derive(Default)]
+struct Open {
+    volumes: HashMap<u64, Volume>,
+    /// The files that are being written, and of whose fate the program has not been told.
+    files: HashMap<u64, PathBuf>,
+}
 
-fn open() -> MutexGuard<'static, HashMap<u64, Volume>> {
+static OPEN: PerProcess<Mutex<Open>> = PerProcess::lazy();
+static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+
+/// The program is ending because of Ctrl-C.
+static IS_ABORTING: PerProcess<AtomicBool> = PerProcess::lazy();
+
+fn open() -> MutexGuard<'static, Open> {
     OPEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Keeps `volume` open until the exit, or until [`forget`] is called with the result.
 pub(crate) fn remember(volume: &Volume) -> u64 {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    let id = NEXT.fetch_add(1, Ordering::Relaxed);
-    open().insert(id, volume.clone());
+    let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+    open().volumes.insert(id, volume.clone());
+    id
+}
+
+/// Reports the file at the exit, unless [`forget`] is called with the result. Python does not
+/// finalize every object, and its warnings stop working before its last finalizers run.
+pub(crate) fn expect_close(path: &Path) -> u64 {
+    let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+    open().files.insert(id, path.to_owned());
     id
 }
 
 pub(crate) fn forget(id: u64) {
-    open().remove(&id);
+    let mut open = open();
+    open.volumes.remove(&id);
+    open.files.remove(&id);
+}
+
+/// Signals reach only the main thread, which waits for the others before it exits.
+#[pyfunction]
+pub(crate) fn abort_outage_waits() {
+    note_interruption();
+    IS_ABORTING.store(true, Ordering::Relaxed);
+}
+
+/// Whether a thread's call must end. Threads can still save their work while the cluster responds.
+pub(crate) fn is_hopeless() -> bool {
+    IS_ABORTING.load(Ordering::Relaxed) && !open().volumes.values().all(is_in_contact)
 }
 
 /// A volume logs what it has lost. Files that were closed are durable already.
 async fn close_all() {
-    let volumes = std::mem::take(&mut *open());
+    let volumes = std::mem::take(&mut open().volumes);
     let closed = join_all(volumes.into_values().map(Volume::close));
     if !was_interrupted() {
         closed.await;
@@ -53,6 +87,12 @@ pub(crate) fn end_sessions(py: Python<'_>) -> PyResult<()> {
 }
 
 extern "C" fn after_finalization() {
+    for path in open().files.values() {
+        tracing::warn!(
+            ?path,
+            "a file was never closed, so its unflushed writes are discarded"
+        );
+    }
     if let Some(runtime) = running() {
         runtime.block_on(close_all());
     }

@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PySlice};
 
 use crate::error::os_error;
+use crate::exit;
 use crate::fork::Owned;
 use crate::runtime::{GRACE, call, note_interruption, wait};
 
@@ -75,10 +76,17 @@ pub(crate) struct Sink {
     /// The length when it was opened.
     #[pyo3(get)]
     pub(crate) size: u64,
+    /// From [`exit::expect_close`].
+    pub(crate) id: u64,
 }
 
 #[pymethods]
 impl Sink {
+    /// The program knows, or has been told, what has become of the file.
+    fn settle(&self) {
+        exit::forget(self.id);
+    }
+
     fn write(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<()> {
         let mut destination = self.destination.take()?;
         let data = data.to_vec(py)?;
@@ -98,6 +106,7 @@ impl Sink {
     }
 
     fn commit(&mut self, py: Python<'_>, exclusive: bool) -> PyResult<()> {
+        self.settle();
         match self.destination.take()? {
             Destination::Replace(file) if exclusive => call(py, file.commit_new()),
             Destination::Replace(file) => call(py, file.commit()),
@@ -107,6 +116,7 @@ impl Sink {
 
     /// Appends `data` and closes the file after Ctrl-C. Returns whether that has ended in time.
     fn close_promptly(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<bool> {
+        self.settle();
         let (Destination::Append(file), data) = (self.destination.take()?, data.to_vec(py)?) else {
             return Ok(false);
         };

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use heliofs_proto::process::PerProcess;
+use pyo3::exceptions::PyKeyboardInterrupt;
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
@@ -61,6 +62,9 @@ pub(crate) fn wait<T: Send>(py: Python<'_>, future: impl Future<Output = T> + Se
         let turn = async { timeout(SIGNAL_INTERVAL, &mut future).await };
         if let Ok(output) = py.detach(|| runtime.block_on(turn)) {
             return Ok(output);
+        }
+        if crate::exit::is_hopeless() {
+            return Err(PyKeyboardInterrupt::new_err("the cluster does not respond"));
         }
     }
 }

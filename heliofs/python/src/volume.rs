@@ -147,6 +147,7 @@ impl Volume {
         let file = call(py, with_parents(volume, &path, || volume.replace(&path)))?;
         Ok(Sink {
             size: 0,
+            id: exit::expect_close(&path),
             destination: Owned::new(Destination::Replace(file)),
         })
     }
@@ -160,6 +161,7 @@ impl Volume {
         let file = call(py, with_parents(volume, &path, open))?;
         Ok(Sink {
             size: call(py, file.metadata())?.len(),
+            id: exit::expect_close(&path),
             destination: Owned::new(Destination::Append(file)),
         })
     }

@@ -102,11 +102,11 @@ class Calls:
 
     def find(self):
         path, depth, withdirs = self.top(), self.depth(), self.random.random() < 0.5
-        return lambda fs, root: fs.find(root + path, depth, withdirs, follow_links=False)
+        return lambda fs, root: fs.find(root + path, depth, withdirs)
 
     def glob(self):
         pattern, depth = self.pattern(), self.depth()
-        return lambda fs, root: fs.glob(root + pattern, depth, follow_links=False)
+        return lambda fs, root: fs.glob(root + pattern, depth)
 
     def rm_pattern(self):
         pattern = f"{self.top()}/{self.random.choice(PATTERNS[:4])}"
@@ -122,7 +122,7 @@ class Calls:
     def copy(self):
         source, target = self.random.choice([self.path, self.pattern])(), self.path()
         options = {"recursive": self.random.random() < 0.6, "maxdepth": self.depth()}
-        return lambda fs, root: fs.copy(root + source, root + target, follow_links=False, **options)
+        return lambda fs, root: fs.copy(root + source, root + target, **options)
 
     def mv(self):
         source, target = self.path(), self.path()

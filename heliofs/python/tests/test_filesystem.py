@@ -121,21 +121,23 @@ def test_patterns_reach_the_trash_and_the_snapshots_only_by_name(fs, cluster):
     assert {b"draft", b"final"} <= set(fs.cat(f"{root}/.trash", recursive=True).values())
 
 
-def test_patterns_and_copies_enter_linked_directories_and_removals_do_not(fs, root):
+def test_patterns_enter_linked_directories_only_on_request_and_removals_never(fs, root):
     fs.pipe({f"{root}/sales/2025/a.csv": b"new", f"{root}/archive/2024/a.csv": b"old"})
     fs.symlink(f"helio://{root}/archive/2024", f"{root}/sales/2024")
     fs.symlink("..", f"{root}/sales/2025/circle")
-    assert list(fs.cat(f"{root}/sales/**/*.csv").values()) == [b"old", b"new"]
-    fs.copy(f"{root}/sales", f"{root}/copy", recursive=True)
-    assert fs.cat(f"{root}/copy/2024/a.csv") == b"old"
+    pattern = f"{root}/sales/**/*.csv"
+    assert list(fs.cat(pattern, follow_links=True).values()) == [b"old", b"new"]
+    assert fs.glob(pattern) == [f"{root}/sales/2025/a.csv"]
     fs.mv(f"{root}/sales/*/*.csv", f"{root}/moved")
-    fs.rm(fs.find(f"{root}/sales", withdirs=True), recursive=True)
+    fs.rm(list(fs.find(f"{root}/sales", withdirs=True, detail=True)), recursive=True)
     assert fs.cat(f"{root}/archive/2024/a.csv") == b"old"
 
 
 def test_maxdepth_limits_what_is_moved_and_removed(fs, root):
     fs.pipe({f"{root}/a/{name}": b"x" for name in ("1", "b/2", "b/c/3", "d/4")})
+    fs.chmod(f"{root}/a", 0o700)
     fs.mv(f"{root}/a", f"{root}/z", recursive=True, maxdepth=1)
+    assert fs.info(f"{root}/z")["mode"] & 0o777 == 0o700
     fs.rm(f"{root}/a", recursive=True, maxdepth=2)
     assert fs.find(root) == [f"{root}/a/b/c/3", f"{root}/z/1"]
     assert not fs.exists(f"{root}/a/d")

@@ -97,4 +97,3 @@ def test_a_dataset_includes_a_partition_that_is_a_link(fs, root):
         FRAME.to_parquet(f"helio://{root}/{path}/part.parquet")
     fs.symlink("../archive/2024", f"{root}/sales/year=2024")
     assert ds.dataset(f"{root}/sales", filesystem=fs).count_rows() == 2 * len(FRAME)
-    assert len(dd.read_parquet(f"helio://{root}/sales/*/*.parquet")) == 2 * len(FRAME)

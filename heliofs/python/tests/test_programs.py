@@ -13,7 +13,7 @@ PRELUDE = """
 import atexit, sys
 late = []
 atexit.register(lambda: [step() for step in late])
-import bz2, contextlib, gc, gzip, io, json, multiprocessing, pickle, threading, zipfile, fsspec
+import asyncio, bz2, contextlib, gc, gzip, io, json, multiprocessing, pickle, threading, zipfile, fsspec
 url, fs = sys.argv[1], fsspec.filesystem("helio")
 """
 
@@ -31,6 +31,21 @@ STORING = {
         'f = fsspec.open(url, "w", compression="gzip").open(); f.write("new"); f.close()',
     ),
     "dropped wrapper": (None, 'with fs.open(url, "wb") as f: io.TextIOWrapper(f).write("new")'),
+    "chain": (None, '(fs.open(url, "wb")\n.write(b"new"))'),
+    "wrapper at exit": (
+        "gzip",
+        'f = gzip.open(fs.open(url, "wb"), "wt"); f.write("new"); atexit.register(f.close)',
+    ),
+    "wrapper in a method": (
+        "gzip",
+        """
+        class Job:
+            def __init__(self): self.file = gzip.open(fs.open(url, "wb"), "wb")
+            def finish(self): self.file.write(b"new"); self.file.close()
+        job = Job()
+        threading.Thread(target=job.finish).start()
+        """,
+    ),
     "exit handler": (None, 'f = fs.open(url, "wb"); f.write(b"new"); late.append(f.close)'),
     "late connection": (None, 'late.append(lambda: fs.pipe(url, b"new"))'),
     "finalizer": ("zip", 'z = fsspec.filesystem("zip", fo=url, mode="w"); z.pipe("a", b"new")'),
@@ -75,6 +90,33 @@ FAILING = {
         save()
         gc.collect()
         """,
+    "kept error": """
+        errors = []
+        try: json.dump([1, fs], fs.open(url, "w"))
+        except Exception as error: errors.append(error)
+        errors.clear()
+        """,
+    "returned error": """
+        def save(): f = gzip.open(fs.open(url, "wb"), "wt"); f.write("half"); 1 / 0; f.close()
+        def attempt():
+            try: save()
+            except Exception as error: return error
+        str(attempt())
+        """,
+    "generator": """
+        def save(): f = gzip.open(fs.open(url, "wb"), "wb"); f.write(b"half"); yield; f.close()
+        steps = save(); next(steps); steps.close()
+        """,
+    "cancelled task": """
+        async def save(): f = fs.open(url, "w"); f.write("half"); await asyncio.Future()
+        async def main(): asyncio.create_task(save()); await asyncio.sleep(0)
+        asyncio.run(main())
+        """,
+    "exit in a function": """
+        def save(): f = gzip.open(fs.open(url, "wb"), "wt"); f.write("half"); sys.exit()
+        save()
+        """,
+    "never finalized": 'import logging; logging.basicConfig(stream=fs.open(url, "w"))',
     "aborted": """
         class Job:
             def __init__(self): self.file = fs.open(url, "w"); self.file.write("half")
@@ -106,17 +148,20 @@ def test_a_write_that_did_not_finish_keeps_the_former_file_and_says_so(fs, root,
     assert "discarded" in errors
 
 
-@pytest.mark.parametrize("mode", ["wb", "ab"])
-def test_one_ctrl_c_ends_a_program_while_the_cluster_is_stopped(cluster, root, mode):
+@pytest.mark.parametrize(
+    ("mode", "call"), [("wb", "work()"), ("ab", "work()"), ("wb", "pool.submit(work).result()")]
+)
+def test_one_ctrl_c_ends_a_program_while_the_cluster_is_stopped(cluster, root, mode, call):
     program = f"""
-        import signal
+        import concurrent.futures, signal
+        pool, work = concurrent.futures.ThreadPoolExecutor(), lambda: fs.mkdir(url + "-directory")
         signal.signal(signal.SIGINT, signal.default_int_handler)
         with fsspec.open(url, "{mode}") as file:
             file.write(bytes(1 << 20))
             print(flush=True)
             input()
             threading.Timer(0.3, signal.pthread_kill, [threading.get_ident(), 2]).start()
-            fs.mkdir(url + "-directory")
+            {call}
         """
     process = start(program, f"helio://{root}/a", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     process.stdout.readline()

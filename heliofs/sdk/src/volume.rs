@@ -137,7 +137,7 @@ impl Volume {
     pub async fn replace_with(&self, path: impl AsRef<Path>, data: impl Into<Bytes>) -> Result<()> {
         let intent = Intent {
             exclusive: false,
-            existed: false,
+            former_mode: None,
         };
         let path = path.as_ref().to_owned();
         replace_with(&self.driver, self.context(), path, data.into(), intent).await

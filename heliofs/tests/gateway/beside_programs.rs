@@ -211,8 +211,18 @@ fn metadata_that_describes_the_content_ends_with_it() {
         assert_eq!(shown(), [true, false, false]);
         assert!(!attributes().contains("user.meta.mtime"));
     }
-    // What a program sets is its own.
-    set("setfattr", &["-n", "user.meta.mtime", "-v", "\"1\""], &path);
+    // What a program sets is its own, even while its write is still buffered.
+    assert_eq!(gateway.ask("PUT", "bucket/page", &described).0, 200);
+    let mut file = open();
+    file.write_all(b"buffered").unwrap();
+    rustix::fs::fsetxattr(
+        &file,
+        "user.meta.mtime",
+        b"1",
+        rustix::fs::XattrFlags::empty(),
+    )
+    .unwrap();
+    drop(file);
     changes[0]();
     assert_eq!(shown(), [true, false, true]);
     mount.unmount();
@@ -237,5 +247,7 @@ fn listings_leave_out_unfinished_copies_unless_the_prefix_names_them() {
             .list_with_delimiter(Some(&"a/.heliofs-clone-1".into())),
     );
     assert_eq!(named.unwrap().objects.len(), 1);
+    assert_eq!(gateway.ask("PUT", "bucket/a/.heliofs-sync.2", &[]).0, 400);
+    assert_eq!(gateway.ask("DELETE", "bucket/.heliofs-sync.1", &[]).0, 204);
     mount.unmount();
 }

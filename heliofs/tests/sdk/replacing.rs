@@ -43,6 +43,13 @@ async fn keeps_access(cluster: Cluster) {
     }
     change("setfacl -k .");
     for length in LENGTHS {
+        let mut next = volume.replace("plain").await.unwrap();
+        next.write(noise(length, 2)).await.unwrap();
+        volume.remove_file("plain").await.unwrap();
+        next.commit().await.unwrap();
+        assert_eq!(volume.metadata("plain").await.unwrap().mode(), 0o600);
+    }
+    for length in LENGTHS {
         let name = format!("new-{length}");
         volume.replace_with(&name, noise(length, 2)).await.unwrap();
         let made = volume.metadata(&name).await.unwrap();

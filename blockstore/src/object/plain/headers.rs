@@ -10,18 +10,21 @@ impl Headers {
     /// The storage class is left out, because it is a setting of each bucket.
     pub(super) fn of(attributes: &Attributes) -> Self {
         let kept = attributes.iter();
-        let kept = kept.filter(|(name, _)| **name != Attribute::StorageClass);
+        let kept = kept.filter(|(name, value)| match name {
+            Attribute::StorageClass => false,
+            // Some stores keep this, although it only tells how the upload was sent.
+            Attribute::ContentEncoding => value.as_ref() != "aws-chunked",
+            _ => true,
+        });
         Self(kept.map(|(name, it)| (name.clone(), it.clone())).collect())
     }
 
-    /// Azure accepts only identifiers as the names of user metadata.
     pub(super) fn add_to(&self, attributes: &mut Attributes, is_azure: bool) {
         for (name, value) in self.0.iter() {
-            let name = match name {
-                Attribute::Metadata(name) if is_azure => {
-                    Attribute::Metadata(identifier(name).into())
-                }
-                name => name.clone(),
+            let name = if is_azure {
+                in_azure(name)
+            } else {
+                name.clone()
             };
             attributes.insert(name, value.clone());
         }
@@ -31,7 +34,10 @@ impl Headers {
     /// encryption stores its keys in user metadata.
     pub fn missing_from(&self, copy: &Self) -> Option<String> {
         let missing = self.0.iter();
-        let missing = missing.filter(|(name, value)| copy.0.get(name) != Some(*value));
+        let missing = missing.filter(|(name, value)| {
+            let found = copy.0.get(name).or_else(|| copy.0.get(&in_azure(name)));
+            found != Some(*value)
+        });
         let names = missing.filter(|(_, value)| !value.is_empty());
         let names = names.filter_map(|(name, _)| match name {
             Attribute::ContentEncoding => Some("the header Content-Encoding".to_owned()),
@@ -42,11 +48,48 @@ impl Headers {
     }
 }
 
-fn identifier(name: &str) -> String {
-    let name = name.replace(|it: char| !it.is_ascii_alphanumeric(), "_");
+/// Azure accepts only identifiers as the names of user metadata.
+fn in_azure(header: &Attribute) -> Attribute {
+    let Attribute::Metadata(name) = header else {
+        return header.clone();
+    };
+    let mut name = name.replace(|it: char| !it.is_ascii_alphanumeric(), "_");
     if name.starts_with(|it: char| it.is_ascii_digit()) {
-        format!("_{name}")
-    } else {
-        name
+        name.insert(0, '_');
+    }
+    Attribute::Metadata(name.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_lacks_only_what_is_missing_or_differs() {
+        let headers = |key: &'static str| {
+            let name = Attribute::Metadata("wrapped-key".into());
+            Headers::of(
+                &[(name, key), (Attribute::StorageClass, "COLD")]
+                    .into_iter()
+                    .collect(),
+            )
+        };
+        let mut azure = Attributes::new();
+        headers("a").add_to(&mut azure, true);
+        assert_eq!(azure.len(), 1);
+        assert!(
+            azure
+                .get(&Attribute::Metadata("wrapped_key".into()))
+                .is_some()
+        );
+        assert_eq!(headers("a").missing_from(&Headers::of(&azure)), None);
+        for copy in [headers("b"), Headers::default()] {
+            assert!(
+                headers("a")
+                    .missing_from(&copy)
+                    .unwrap()
+                    .contains("wrapped-key")
+            );
+        }
     }
 }

@@ -168,7 +168,7 @@ impl Names {
             }
             self.data.settle_attributes(ino).await?;
         }
-        if name == CAPABILITY
+        if (name == CAPABILITY || heliofs_proto::names::describes_content(name))
             && let Some(inode) = self.cx.coherence.inodes.get(ino)
         {
             // A later commit of what was written before would remove it.

@@ -110,6 +110,11 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
                 "mode": format!("{:04o}", op.mode),
             }),
         ),
+        // Earlier commits of that inode have the content.
+        Op::Put(op) if op.unnamed != 0 => (
+            "put",
+            json!({"directory": op.directory, "path": name(&op.path.join(&b'/')), "inode": op.unnamed}),
+        ),
         Op::Put(op) => (
             "put",
             json!({

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use heliofs_proto::names::{self, is_internal};
+use heliofs_proto::names;
 use heliofs_sdk::internal::blocking::Inode;
 use rustix::fs::FileType;
 use tokio::sync::Semaphore;
@@ -42,9 +42,9 @@ pub(super) fn reserved(name: &OsStr) -> io::Error {
 /// The entries of a volume's directory, without those that the volume keeps for itself.
 pub(super) fn list_volume(directory: &Inode) -> io::Result<Vec<(OsString, FileType)>> {
     let is_root = directory.is_volume_root();
-    // A sync removes the temporary files that an earlier one has left.
+    // The walks report or remove unfinished copies, as they do in a local directory.
     let is_hidden = |name: &[u8]| {
-        is_internal(name, is_root) && !name.starts_with(names::SYNC_PREFIX.as_bytes())
+        name == names::UPLOADS.as_bytes() || is_root && names::is_reserved_in_root(name)
     };
     let entries = directory.list()?.into_iter();
     let entries = entries.filter(|(name, _)| !is_hidden(name.as_encoded_bytes()));

@@ -7,12 +7,16 @@ use std::{fs, io};
 
 use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
+use heliofs_proto::names::is_internal;
 use rustix::fs::FileType;
 
 use super::files::{File, Files, Identity, OF_THE_VOLUME, Stat, nanos, reserved};
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
 pub(super) const TEMPORARY: &str = heliofs_proto::names::SYNC_PREFIX;
+
+/// Why an entry with another internal name is not copied.
+pub(super) const INTERNAL: &str = "an unfinished copy or upload of heliofs";
 
 /// A directory, or one file, whose key is empty.
 #[derive(Clone, Debug)]
@@ -218,7 +222,9 @@ impl Tree {
                 }
                 continue;
             }
-            if kind == FileType::Directory {
+            if is_internal(text.as_bytes(), false) {
+                ignore(INTERNAL);
+            } else if kind == FileType::Directory {
                 keys.push(format!("{directory}{text}/"));
             } else if kind == FileType::RegularFile {
                 keys.push(format!("{directory}{text}"));

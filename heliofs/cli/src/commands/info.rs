@@ -45,7 +45,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
 fn print(file: &FileInfo) -> Outcome {
     output::line(format_args!(
         "{}: {} {} of volume {}, {} ({} bytes), {} stored, mode {:04o}, {} links, owner {}:{}",
-        file.path,
+        output::name(&file.path),
         file.kind,
         file.inode,
         file.volume,

@@ -46,6 +46,7 @@ async fn by_temporary_name(cx: &Context, ino: u64, put: v1::Put) -> FsResult<()>
         Err(Errno::EXIST) if put.expected.is_none() => {}
         linked => return linked.map(drop),
     }
+    let mode = fs.get_attr(ino).await?.attr.mode;
     // Users who cannot read the replaced file must not find this one.
     let private = AttrChange {
         mode: Some(0o600),
@@ -57,8 +58,8 @@ async fn by_temporary_name(cx: &Context, ino: u64, put: v1::Put) -> FsResult<()>
     let put = v1::Put {
         from_parent: directory,
         from_name: name.clone().into(),
-        // It applies only if the replaced file has just been removed.
-        mode: 0o666 & !cx.umask | 0o400,
+        // It applies only if no regular file is replaced after all.
+        mode: mode | 0o400,
         ..put
     };
     let sent = send(cx, put).await.and_then(|sent| Ok(sent?));

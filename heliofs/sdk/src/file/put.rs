@@ -22,8 +22,9 @@ const UMASK: u32 = 0o022;
 pub(crate) struct Intent {
     /// The file must not exist.
     pub(crate) exclusive: bool,
-    /// It existed a moment ago, so an attempt to create it would waste a commit.
-    pub(crate) existed: bool,
+    /// The [`fallback_mode`](super::replacement::fallback_mode) of a file that existed a moment ago.
+    /// An attempt to create it would waste a commit.
+    pub(crate) former_mode: Option<u32>,
 }
 
 /// Why a file was certainly not published.
@@ -95,7 +96,7 @@ async fn publish(
     intent: Intent,
 ) -> FsResult<Result<u64, Declined>> {
     // The cluster resolves the path itself, and rejects one with a symbolic link.
-    if let Some(names) = plain_names(path).filter(|_| !intent.existed) {
+    if let Some(names) = plain_names(path).filter(|_| intent.former_mode.is_none()) {
         let create = v1::Put {
             directory: Ino::ROOT.0,
             known_names: names.len() as u32 - 1,
@@ -137,6 +138,7 @@ async fn resolved(cx: &Context, path: &Bytes, put: v1::Put, intent: Intent) -> F
         segments: put.segments,
         extents: put.extents,
         umask: put.umask,
+        mode: intent.former_mode.unwrap_or(0),
         ..aim(directory, name, intent.exclusive)
     })
 }

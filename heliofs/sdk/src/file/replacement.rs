@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use heliofs_proto::v1::{FileKind, FsError};
+use heliofs_proto::v1::{AttrFlag, FileKind, FsError};
 use heliofs_vfs::{Errno, FsResult};
 
 use super::publish;
@@ -25,7 +25,7 @@ pub struct Replacement {
     /// It has the umask that the file was opened with.
     cx: Context,
     path: PathBuf,
-    existed: bool,
+    former_mode: Option<u32>,
     /// `None`: a write failed or was cancelled.
     content: Option<Content>,
 }
@@ -37,19 +37,19 @@ enum Content {
 
 impl Replacement {
     pub(crate) async fn create(driver: Arc<Driver>, cx: Context, path: PathBuf) -> FsResult<Self> {
-        let (content, existed) = if put::is_available(&cx) {
+        let (content, former_mode) = if put::is_available(&cx) {
             let found = resolve(&cx.fs, &bytes_of(&path), Follow::Yes).await?;
             destination(&found)?;
-            (Content::Small(Vec::new()), found.attr.is_some())
+            (Content::Small(Vec::new()), fallback_mode(&cx, &found))
         } else {
-            let file = File::of(Arc::clone(&driver), unnamed(&cx, &path).await?);
-            (Content::Unnamed { file, length: 0 }, false)
+            let file = File::of(Arc::clone(&driver), unnamed(&cx, &path, None).await?);
+            (Content::Unnamed { file, length: 0 }, None)
         };
         Ok(Self {
             driver,
             cx,
             path,
-            existed,
+            former_mode,
             content: Some(content),
         })
     }
@@ -81,8 +81,9 @@ impl Replacement {
     /// Moves the start of a file that has grown too large for one command into an unnamed file.
     async fn spill(&self, start: Vec<u8>) -> Result<File> {
         let (driver, cx, path) = (Arc::clone(&self.driver), self.cx.clone(), self.path.clone());
+        let former_mode = self.former_mode;
         let create = async move {
-            let open = retry_stale(|| unnamed(&cx, &path)).await;
+            let open = retry_stale(|| unnamed(&cx, &path, former_mode)).await;
             Ok(File::of(
                 driver,
                 open.map_err(|it| Effect::Changes.error(it))?,
@@ -121,7 +122,7 @@ impl Replacement {
             Content::Small(data) => {
                 let intent = Intent {
                     exclusive,
-                    existed: self.existed,
+                    former_mode: self.former_mode,
                 };
                 replace_with(&self.driver, self.cx, self.path, data.into(), intent).await
             }
@@ -167,7 +168,8 @@ pub(crate) async fn replace_with(
         if is_put.map_err(failed)? {
             return Ok(());
         }
-        let open = retry_stale(|| unnamed(&cx, &path)).await.map_err(failed)?;
+        let open = retry_stale(|| unnamed(&cx, &path, intent.former_mode)).await;
+        let open = open.map_err(failed)?;
         let committed = Box::pin(async {
             open.write(Some(0), data).await?;
             commit(&open, intent.exclusive).await
@@ -189,15 +191,30 @@ pub(super) async fn close(open: &Open) {
     }
 }
 
+/// The mode for the successor of an existing file, in case that file is moved away before the
+/// commit. It admits nobody else, although the successor would then lack its group and its ACL.
+pub(super) fn fallback_mode(cx: &Context, found: &Resolved) -> Option<u32> {
+    let old = found.attr?;
+    let is_alike = old.gid == cx.caller.gid && old.flags & AttrFlag::Acl as u32 == 0;
+    // The command takes a mode of 0 for none.
+    Some((old.mode & if is_alike { 0o777 } else { 0o700 }) | 0o400)
+}
+
 /// Creates an unnamed file beside what `path` leads to.
-pub(super) async fn unnamed(cx: &Context, path: &Path) -> FsResult<Open> {
+pub(super) async fn unnamed(cx: &Context, path: &Path, former_mode: Option<u32>) -> FsResult<Open> {
     let found = resolve(&cx.fs, &bytes_of(path), Follow::Yes).await?;
-    unnamed_in(cx, destination(&found)?.0, path).await
+    let mode = fallback_mode(cx, &found).or(former_mode);
+    unnamed_in(cx, destination(&found)?.0, path, mode).await
 }
 
 /// Creates an unnamed file that inherits from `directory`. Messages call it `path`.
-pub(crate) async fn unnamed_in(cx: &Context, directory: u64, path: &Path) -> FsResult<Open> {
-    let modes = (0o666, cx.umask);
+pub(crate) async fn unnamed_in(
+    cx: &Context,
+    directory: u64,
+    path: &Path,
+    mode: Option<u32>,
+) -> FsResult<Open> {
+    let modes = mode.map_or((0o666, cx.umask), |mode| (mode, 0));
     let created = cx
         .fs
         .kernel_side()

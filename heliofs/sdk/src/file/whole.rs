@@ -47,7 +47,7 @@ pub(crate) async fn replace_with_copy(
     to: PathBuf,
     id: u64,
 ) -> Result<u64> {
-    let target = match Box::pin(retry_stale(|| replacement::unnamed(&cx, &to))).await {
+    let target = match Box::pin(retry_stale(|| replacement::unnamed(&cx, &to, None))).await {
         // Below feature version 13, there are no unnamed files.
         Err(Errno::NOTSUP) => return Box::pin(copy(cx, from, to, id)).await,
         created => created.map_err(|errno| Effect::Changes.error(errno))?,

@@ -283,7 +283,7 @@ impl Inode {
     pub fn create_unnamed(&self) -> io::Result<OpenFile> {
         let directory = self.clone();
         self.call(|cx, ino| async move {
-            let open = unnamed_in(&cx, ino, Path::new("a new file")).await?;
+            let open = unnamed_in(&cx, ino, Path::new("a new file"), None).await?;
             Ok(OpenFile {
                 inode: directory.at(open.file()?.inode.ino),
                 handle: open.handle.number,

@@ -23,6 +23,11 @@ pub fn with_umask(volume: &Volume, umask: u32) -> Volume {
     }
 }
 
+/// Whether the client has heard from its cluster lately.
+pub fn is_in_contact(volume: &Volume) -> bool {
+    volume.driver.context.fs.session().is_in_contact()
+}
+
 /// Like [`Volume::copy`], but it replaces `to` as [`Volume::replace`] does.
 pub async fn replace_with_copy(volume: &Volume, from: PathBuf, to: PathBuf) -> Result<u64> {
     let doing = format!("copy {} to {}", from.display(), to.display());

@@ -5,6 +5,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::CORE_LEVEL_REPLACING;
+use heliofs_proto::names::describes_content;
 use heliofs_proto::v1::AttrFlag;
 
 use super::xattr;
@@ -79,9 +80,7 @@ pub(super) fn write<V: View>(
 
 /// Removes the metadata that describes the former content of a file that was put.
 ///
-/// Clients store times, digests and keys in user metadata under names of their own, so all of it
-/// ends. The record ends too, so attributes that programs set afterwards stay. The caller writes
-/// the inode.
+/// The record ends too, so attributes that programs set afterwards stay. The caller writes the inode.
 pub(super) fn end_with_content<V: View>(
     txn: &mut Txn<V>,
     ino: Ino,
@@ -97,7 +96,7 @@ pub(super) fn end_with_content<V: View>(
     let (from, to) = keys::number_range(txn.volume, Tag::Xattr, ino.0);
     for (key, _) in txn.scan(&from, &to, XATTRS_PER_INODE_MAX + 1)? {
         let name = keys::name_of(&key);
-        if name == NAME || name.starts_with(b"user.meta.") || name == "user.http.content-encoding" {
+        if name == NAME || describes_content(&name) {
             xattr::erase(txn, ino, inode, &name)?;
         }
     }

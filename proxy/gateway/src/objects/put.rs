@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::{PUT_NAMES_MAX, PUT_XATTRS_MAX};
+use heliofs_proto::names::is_internal;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use meta_client::ClientError;
 
@@ -125,6 +126,10 @@ impl Objects {
     ) -> Result<Object, Refused> {
         let base = self.base(bucket)?;
         let parsed = Key::parse(key)?;
+        // No listing would show such an object.
+        if !put.remove && parsed.names.iter().any(|name| is_internal(name, false)) {
+            return Err(Error::BadName("heliofs reserves a part of this key for itself").into());
+        }
         let put = v1::Put {
             directory: Ino::ROOT.0,
             known_names: base.len() as u32,

@@ -39,7 +39,12 @@ fn pass_on(old: &Metadata, replaced: &Path, file: &File) -> io::Result<()> {
     let mut acl = vec![0; heliofs_proto::limits::XATTR_VALUE_BYTES_MAX];
     let passed = match lgetxattr(replaced, ACL, &mut acl[..]) {
         Ok(length) if has_group => fsetxattr(file, ACL, &acl[..length], XattrFlags::empty()),
-        Ok(_) | Err(Errno::NODATA) => fremovexattr(file, ACL),
+        Ok(_) => {
+            return Err(io::Error::other(
+                "its ACL needs a group that you are not in",
+            ));
+        }
+        Err(Errno::NODATA) => fremovexattr(file, ACL),
         Err(errno) => Err(errno),
     };
     match passed {
@@ -48,8 +53,9 @@ fn pass_on(old: &Metadata, replaced: &Path, file: &File) -> io::Result<()> {
     }
     let mut mode = old.mode() & 0o777;
     if !has_group {
-        // The members of the new group get what they had as other users.
-        mode = mode & 0o707 | (mode & 0o007) << 3;
+        // Users move between the group and the others, so both get only what both had.
+        let common = mode & (mode >> 3) & 0o007;
+        mode = (mode & 0o700) | (common << 3) | common;
     }
     file.set_permissions(Permissions::from_mode(mode))
 }

@@ -17,7 +17,7 @@ use super::entry::Entry;
 use super::node::Node;
 use super::{Change, Outcome, Run, doing, show};
 use crate::sync::files::{OF_THE_VOLUME, reserved};
-use crate::sync::tree::TEMPORARY;
+use crate::sync::tree::{INTERNAL, TEMPORARY};
 
 /// An entry to synchronise or, without a name, only a directory to release.
 type Task = (Arc<Directory>, Option<OsString>);
@@ -98,6 +98,9 @@ impl Run {
             } else if !is_directory && is_temporary(&name) {
                 self.tally
                     .ignored(&show(&path), "a temporary file of a sync");
+                continue;
+            } else if heliofs_proto::names::is_internal(name.as_encoded_bytes(), false) {
+                self.tally.ignored(&show(&path), INTERNAL);
                 continue;
             }
             self.tally.one_found();
