@@ -9,8 +9,10 @@ the exception was handled. A dropped file therefore counts as finished in only t
 """
 
 import dis
+import io
 import sys
 import threading
+import zipfile
 from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType, FrameType
@@ -73,10 +75,11 @@ class Handover:
         self._closer: Site | None = None
 
     def note_close(self, close: FrameType) -> None:
-        """The method `close` of a wrapper has written to the file."""
-        caller = close.f_back
+        """A method `close` has written to the file."""
+        caller, wrapper = close.f_back, close.f_locals.get("self")
         self._closer = caller and Site.of(caller)
-        if getattr(close.f_locals.get("self"), "_finalizing", False):
+        # The io module sets that attribute if it is a finalizer that closes the wrapper.
+        if not isinstance(wrapper, io.IOBase | zipfile.ZipFile) or hasattr(wrapper, "_finalizing"):
             self.is_closing = False
         elif caller is None:
             self.is_closing = _is_in_exit_handler()
@@ -90,7 +93,7 @@ class Handover:
         """Whether the file is complete, if it is dropped while this frame runs."""
         if self.is_closing and self._closer is None:
             return innermost is None and _is_in_exit_handler()
-        if self.is_closing and self._closer in map(Site.of, _outwards(innermost)):
+        if self.is_closing and self._closer in [Site.of(it) for it in _outwards(innermost)]:
             return True
         return bool(innermost and self._opened and Site.of(innermost).consumes(self._opened))
 
