@@ -186,11 +186,16 @@ class Writer(io.RawIOBase):
 
     def flush(self) -> None:
         """Makes appended data durable. The other modes publish nothing before `close`."""
-        # `fsspec.open` flushes before it closes, and Ctrl-C must not wait for the cluster there.
-        if self.mode == "ab" and self._sink is not None and not self._is_interrupted():
-            with self._locked():
+        if self.mode != "ab" or self._sink is None:
+            return
+        with self._locked():
+            if not self._is_interrupted():
                 self._drain(self._usable())
                 self._usable().sync()
+            # Ctrl-C must not wait for a cluster that is unreachable.
+            elif not self._is_incomplete:
+                self._is_incomplete = True
+                self._is_incomplete = not _flush_promptly(self.path, self._sink, self._buffer)
 
     def _exception(self) -> BaseException | None:
         """The exception that is being handled, if it was raised after the file was opened."""
@@ -248,12 +253,10 @@ class Writer(io.RawIOBase):
         if not self._is_interrupted():
             self.commit()
             return
-        with self._locked():
-            try:
-                sink = None if self._is_incomplete else self._sink
-                _close_promptly(self.path, sink, self._buffer)
-            finally:
-                self.discard()
+        try:
+            self.flush()
+        finally:
+            self.discard()
 
     def _dealloc_warn(self, _wrapper: object) -> None:
         """The wrappers of the io module call this if the garbage collector is what closes them."""
@@ -285,15 +288,18 @@ def _dropped(path: str, mode: str, sink: Sink, rest: bytearray | None, is_raisin
             sink.settle()
             _warn(path, "was never closed, so its unflushed writes are discarded")
     elif mode == "ab" and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
-        _close_promptly(path, sink, rest)
+        sink.settle()
+        _flush_promptly(path, sink, rest)
     else:
         sink.write(rest)
         sink.commit(mode == "xb")
 
 
-def _close_promptly(path: str, sink: Sink | None, rest: bytearray) -> None:
-    if sink is None or not sink.close_promptly(rest):
+def _flush_promptly(path: str, sink: Sink, rest: bytearray) -> bool:
+    if not (is_flushed := sink.flush_promptly(rest)):
         _warn(path, "was interrupted, so its unflushed writes may be lost")
+    rest.clear()
+    return is_flushed
 
 
 def _warn(path: str, message: str) -> None:

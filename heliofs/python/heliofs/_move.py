@@ -6,7 +6,7 @@ import secrets
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ._native import REPLACE_PREFIX, Volume
+from ._native import Volume, replace_prefix
 
 PIECE_BYTES = 4 << 20
 
@@ -45,7 +45,7 @@ def move(source: Place, target: Place) -> None:
         raise OSError(errno.EINVAL, "cannot move the root of a volume; use a pattern")
     client = target.client
     parent = Place(client, os.path.dirname(target.path))
-    staging = parent.join(hidden := REPLACE_PREFIX + secrets.token_hex(16))
+    staging = parent.join(hidden := replace_prefix + secrets.token_hex(16))
     client.create_dir_all(staging.path)
     try:
         # The copies get their permissions only after their content.

@@ -114,21 +114,22 @@ impl Sink {
         }
     }
 
-    /// Appends `data` and closes the file after Ctrl-C. Returns whether that has ended in time.
-    fn close_promptly(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<bool> {
-        self.settle();
+    /// Appends `data` and syncs the file after Ctrl-C. Returns whether that has ended in time.
+    fn flush_promptly(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<bool> {
         let (Destination::Append(file), data) = (self.destination.take()?, data.to_vec(py)?) else {
             return Ok(false);
         };
         note_interruption();
-        let close = async move {
+        let flush = async {
             file.append(data).await?;
-            file.close().await
+            file.sync().await
         };
-        match wait(py, async { tokio::time::timeout(GRACE, close).await })? {
-            Ok(closed) => closed.map(|()| true).map_err(os_error),
-            Err(_) => Ok(false),
-        }
+        let Ok(flushed) = wait(py, async { tokio::time::timeout(GRACE, flush).await })? else {
+            return Ok(false);
+        };
+        flushed.map_err(os_error)?;
+        self.destination = Owned::new(Destination::Append(file));
+        Ok(true)
     }
 }
 

@@ -30,7 +30,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     exit::install_handler(module.py())?;
     module.add_function(wrap_pyfunction!(exit::end_sessions, module)?)?;
     module.add_function(wrap_pyfunction!(exit::abort_outage_waits, module)?)?;
-    module.add("REPLACE_PREFIX", heliofs_proto::names::REPLACE_PREFIX)?;
+    module.add("replace_prefix", heliofs_proto::names::REPLACE_PREFIX)?;
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<volume::Volume>()?;
     module.add_class::<file::Source>()?;

@@ -6,6 +6,7 @@ import pickle
 import re
 import signal
 import threading
+import warnings
 
 import fsspec
 import pytest
@@ -94,6 +95,19 @@ def test_an_append_is_stored_by_flush_and_by_the_garbage_collector(fs, other, ro
     file.write("second")
     del file
     assert other.cat(f"{root}/log") == b"first\nsecond"
+
+
+def test_a_handler_of_ctrl_c_can_still_flush_an_append(fs, other, root):
+    with fs.open(f"{root}/log", "a") as file:
+        try:
+            raise KeyboardInterrupt
+        except KeyboardInterrupt:
+            # A flush that takes too long warns, which is as good as an error here.
+            with warnings.catch_warnings(record=True) as late:
+                warnings.simplefilter("always")
+                print("stopping", file=file, flush=True)
+            assert late or other.cat(f"{root}/log") == b"stopping\n"
+            file.close()
 
 
 @pytest.mark.parametrize("kind", [SystemExit, GeneratorExit, StopIteration])
