@@ -1,4 +1,4 @@
-//! Logs what the kernel lacks, and what follows from that. docs/guide/kernels.md has the same list.
+//! Logs what the kernel lacks, and what follows from that. docs/guide/limits.md has the same list.
 
 use fuser::InitFlags;
 
