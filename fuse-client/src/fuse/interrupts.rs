@@ -1,4 +1,4 @@
-//! Decides when an interrupted request is answered with EINTR. See docs/design/interrupts.md.
+//! Decides when an interrupted request is answered with EINTR. See docs/design/kernel.md.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};

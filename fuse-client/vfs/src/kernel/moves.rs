@@ -1,4 +1,4 @@
-//! Lets the kernel move a directory that another host has moved. See docs/design/paths.md.
+//! Lets the kernel move a directory that another host has moved. See docs/design/kernel.md.
 //!
 //! If the directory is still in use under its old parent, a lookup of the new name must move the
 //! kernel's entry. `__d_unalias` only *tries* the two locks that it needs: the old parent's, and the

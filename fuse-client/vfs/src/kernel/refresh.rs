@@ -2,7 +2,7 @@
 //!
 //! Only a reply can set them, and the thread that gets a different size then clears the last page
 //! without holding any lock. So the mount lets the kernel ignore such replies to programs, and asks
-//! for the attributes itself with a *probe*. docs/design/page-cache.md has the reasons.
+//! for the attributes itself with a *probe*. docs/design/kernel.md has the reasons.
 
 mod child;
 mod growth;

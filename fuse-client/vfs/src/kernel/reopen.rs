@@ -2,7 +2,7 @@
 //!
 //! ESTALE makes the kernel resolve the path again, but only once. After every such error, lookups
 //! therefore *pin* what they find, so that the second attempt cannot fail in the same way.
-//! See docs/design/paths.md.
+//! See docs/design/kernel.md.
 
 mod retries;
 

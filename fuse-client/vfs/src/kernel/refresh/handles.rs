@@ -145,7 +145,7 @@ impl Refresher {
             Err(Failure::Impossible(error)) => {
                 self.warn_once(&error);
                 // The kernel writes a dirty page back before it drops it. Older kernels do not wait
-                // for the writes that they have queued already: see docs/design/page-cache.md.
+                // for the writes that they have queued already: see docs/design/kernel.md.
                 self.drop_pages(ino, 0).await
             }
         }
