@@ -41,7 +41,7 @@ use nix::errno::Errno as Sys;
 use nix::mount::{MntFlags, umount2};
 use table::mounted_at;
 #[doc(hidden)]
-pub use table::{Containing, containing};
+pub use table::{Containing, containing, mount_points_of};
 use tokio::sync::{oneshot, watch};
 
 use crate::fuse::Gate;
@@ -65,7 +65,7 @@ pub enum MountError {
     #[error("mount point {} is not a directory", .0.display())]
     NotADirectory(PathBuf),
     /// There are files below, which the mount would hide.
-    #[error("mount point {} is not empty: choose another one, or mount with `-o nonempty`", .0.display())]
+    #[error("mount point {} is not empty: choose another one", .0.display())]
     NotEmpty(PathBuf),
     /// heliofs is mounted there and works.
     #[error("{} is mounted already ({source_name}): unmount it first with `heliofs umount {}`", .mount_point.display(), .mount_point.display())]
@@ -79,7 +79,7 @@ pub enum MountError {
     #[error("{} is in use: close what uses it (`fuser -vm {}` shows it), or unmount with `--lazy`", .0.display(), .0.display())]
     Busy(PathBuf),
     /// The kernel or the FUSE device refused.
-    #[error("{}: {what}: {detail}{}", .mount_point.display(), hint(.what))]
+    #[error("{}: {what}: {detail}", .mount_point.display())]
     Refused {
         /// Where.
         mount_point: PathBuf,
@@ -115,14 +115,6 @@ fn refused(mount_point: &Path, what: &'static str, detail: impl ToString) -> Mou
         mount_point: mount_point.to_owned(),
         what,
         detail: detail.to_string(),
-    }
-}
-
-fn hint(what: &str) -> &'static str {
-    if what == "mount" && !Path::new("/dev/fuse").exists() {
-        " (there is no /dev/fuse: load the module with `modprobe fuse`, or give the container the device)"
-    } else {
-        ""
     }
 }
 
@@ -300,14 +292,12 @@ fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
         unmount(mount_point, true)?;
         was_covered = true;
     }
-    match inspect(mount_point, nonempty) {
-        // A program may have written them just now, and would go on if this mount failed.
-        Err(MountError::NotEmpty(absolute)) if was_covered => {
-            tracing::warn!(path = %absolute.display(), "the mount hides files in the directory beneath it");
-            Ok(absolute)
-        }
-        inspected => inspected,
+    // A program may have written beneath a dead mount just now, and would go on if this one failed.
+    let absolute = inspect(mount_point, nonempty || was_covered)?;
+    if has_files(&absolute).is_ok_and(|has| has) {
+        tracing::warn!(path = %absolute.display(), "the mount hides files in the directory beneath it");
     }
+    Ok(absolute)
 }
 
 /// Checks that the mount point is usable, and returns its absolute path.
@@ -328,14 +318,16 @@ fn inspect(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
             source_name,
         });
     }
-    if !nonempty {
-        let mut entries = std::fs::read_dir(&absolute)
-            .map_err(|error| refused(mount_point, "list the mount point", error))?;
-        if entries.next().is_some() {
-            return Err(MountError::NotEmpty(absolute));
-        }
+    if !nonempty && has_files(&absolute)? {
+        return Err(MountError::NotEmpty(absolute));
     }
     Ok(absolute)
+}
+
+fn has_files(mount_point: &Path) -> Result<bool, MountError> {
+    let mut entries = std::fs::read_dir(mount_point)
+        .map_err(|error| refused(mount_point, "list the mount point", error))?;
+    Ok(entries.next().is_some())
 }
 
 fn heliofs_mounted_at(mount_point: &Path) -> Option<String> {
@@ -357,10 +349,16 @@ fn set_kernel_read_ahead(mount_point: &Path, kib: u32) {
     }
 }
 
+/// What the mount table shows as the source of a volume's mounts.
+#[doc(hidden)]
+pub fn source_name(volume: &str) -> String {
+    format!("{SUBTYPE}:{volume}")
+}
+
 fn config(options: &MountOptions) -> Config {
     let either = |is_set, set, unset| if is_set { set } else { unset };
     let mut mount_options = vec![
-        MountOption::FSName(format!("{SUBTYPE}:{}", options.volume)),
+        MountOption::FSName(source_name(&options.volume)),
         MountOption::Subtype(SUBTYPE.to_owned()),
         MountOption::DefaultPermissions,
         either(options.fs.read_only, MountOption::RO, MountOption::RW),
@@ -413,7 +411,7 @@ mod tests {
         }
         let error = refusal(dir.path());
         assert!(matches!(error, MountError::NotEmpty(_)));
-        assert!(error.to_string().contains("nonempty"));
+        assert!(error.to_string().contains("not empty"));
         assert!(prepare(dir.path(), true).is_ok());
     }
 }

@@ -8,6 +8,7 @@ mod dump;
 mod guard;
 mod health;
 mod init;
+mod init_cluster;
 mod input_limits;
 mod json;
 mod manual;

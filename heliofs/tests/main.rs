@@ -12,6 +12,7 @@ mod cluster;
 mod console;
 mod csi;
 mod gateway;
+mod hosts;
 mod mirror;
 mod mount;
 mod proxy;

@@ -60,12 +60,27 @@ fn helper_options(config: &Config) -> String {
     options.chain(others).collect::<Vec<_>>().join(",")
 }
 
+/// The helper would not help, because it opens the device with the rights of its caller.
+fn explain_device(error: io::Error) -> io::Error {
+    let remedy = match error.raw_os_error() {
+        Some(libc::EACCES) => {
+            "this user needs to read and write it, so run `chmod 666 /dev/fuse` as root"
+        }
+        _ => "load the module with `modprobe fuse`, or give the container the device",
+    };
+    io::Error::new(
+        error.kind(),
+        format!("cannot open /dev/fuse: {error}; {remedy}"),
+    )
+}
+
 /// `None`: not permitted.
 fn mount_directly(mount_point: &Path, config: &Config) -> io::Result<Option<OwnedFd>> {
     let device = OpenOptions::new()
         .read(true)
         .write(true)
-        .open("/dev/fuse")?;
+        .open("/dev/fuse")
+        .map_err(explain_device)?;
     let mut flags = MsFlags::empty();
     let mut source = SUBTYPE;
     // rootmode: a directory; its permissions come from the root inode.

@@ -112,6 +112,20 @@ pub(super) fn mounted_at(mount_point: &Path) -> Option<MountInfo> {
     find(&std::fs::read("/proc/self/mountinfo").ok()?, mount_point)
 }
 
+/// Where the heliofs file system `device` is mounted in this namespace, including its bind mounts.
+///
+/// # Errors
+///
+/// /proc cannot be read.
+pub fn mount_points_of(device: &str) -> io::Result<Vec<PathBuf>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    let mounts = table
+        .split(|byte| *byte == b'\n')
+        .filter_map(parse_mountinfo)
+        .filter(|info| info.device == device && info.volume().is_some());
+    Ok(mounts.map(|info| info.mount_point).collect())
+}
+
 /// Parses each line alone, so that an odd line of an unrelated mount hides no other.
 fn find(table: &[u8], mount_point: &Path) -> Option<MountInfo> {
     table

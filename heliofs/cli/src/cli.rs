@@ -5,30 +5,15 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use futures::FutureExt;
 
-use crate::commands;
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::show::failure::{Outcome, While};
-
-const EXAMPLES: &str = "\
-Examples:
-  # Try heliofs on this machine.
-  heliofs up
-
-  # Create a volume in a running cluster, mount it and check the cluster.
-  heliofs format helio://10.0.0.1 photos --storage s3 --bucket https://s3.example/photos
-  heliofs mount helio://10.0.0.1/photos /mnt/photos
-  heliofs status helio://10.0.0.1
-
-  # Instead of a META-URL, name a path in a mount, or a name saved with `heliofs auth`.
-  heliofs backup status /mnt/photos
-
-Run `heliofs COMMAND --help` for the options of a command.";
+use crate::{commands, help};
 
 /// A POSIX file system on object storage, with metadata in a Raft cluster.
 #[derive(Parser)]
 #[command(name = "heliofs", version = commands::version::LONG.as_str(), propagate_version = true)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = help::HELIOFS)]
 pub(crate) struct Cli {
     /// Print JSON instead of text.
     #[arg(long, global = true)]
@@ -48,8 +33,10 @@ pub(crate) struct Cli {
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Run a metadata node, a local bucket, a mount and a web console in one process, with no setup.
+    #[command(after_help = help::UP)]
     Up(commands::up::Options),
     /// Run a metadata node.
+    #[command(after_help = help::META)]
     Meta(commands::meta::Options),
     /// Inspect a metadata cluster and change its membership.
     #[command(subcommand)]
@@ -58,12 +45,13 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Admin(commands::admin::Command),
     /// Create a volume.
+    #[command(after_help = help::FORMAT)]
     Format(commands::format::Options),
     /// Create, renew and inspect TLS certificates.
     #[command(subcommand)]
     Cert(commands::cert::Command),
-    /// Set up nodes, proxies, gateways and mounts to start at boot.
-    #[command(subcommand)]
+    /// Set up a secure cluster, and the services and mounts that start at boot.
+    #[command(subcommand, after_help = help::INIT)]
     Init(commands::init::Command),
     /// Save a volume's address and credentials under a short name.
     Auth(commands::auth::Options),
@@ -72,18 +60,20 @@ pub(crate) enum Command {
     /// Run a caching proxy for mounts that are far from their bucket.
     Proxy(commands::proxy::Options),
     /// Serve a volume over the S3 and Swift APIs.
+    #[command(after_help = help::GATEWAY)]
     Gateway(commands::gateway::Options),
     /// Run a part of the CSI driver for Kubernetes.
     #[command(subcommand)]
     Csi(commands::csi::Command),
     /// Unmount a volume.
-    #[command(alias = "unmount")]
+    #[command(alias = "unmount", after_help = help::UMOUNT)]
     Umount(commands::umount::Options),
     /// Replace a running mount with the installed release, without disturbing its programs.
     Upgrade(commands::upgrade::Options),
     /// List the files whose acknowledged changes a mount has lost, or clear their errors.
     Losses(commands::losses::Options),
     /// Show a cluster's nodes, volumes, mounts and health.
+    #[command(after_help = help::STATUS)]
     Status(commands::status::Options),
     /// Serve a read-only web console that shows health, replication lag and what a failover loses.
     Console(commands::console::Options),
@@ -100,13 +90,14 @@ pub(crate) enum Command {
     /// Show or change a volume's settings.
     Config(commands::config::Options),
     /// Manage continuous backups, and recover volumes from them.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = help::BACKUP)]
     Backup(commands::backup::Command),
     /// Write a consistent copy of a live volume's metadata to a file.
     Dump(commands::dump::Options),
     /// Create a volume from a file that `heliofs dump` wrote.
     Load(commands::load::Options),
     /// Check a volume's metadata, objects and data for consistency.
+    #[command(after_help = help::FSCK)]
     Fsck(commands::fsck::Options),
     /// Find objects that no metadata refers to.
     Gc(commands::gc::Options),
@@ -125,24 +116,26 @@ pub(crate) enum Command {
     /// Benchmark a mount with large files, small files and stat calls.
     Bench(commands::bench::Options),
     /// Copy new and changed objects between buckets, volumes and local directories.
+    #[command(after_help = help::SYNC)]
     Sync(commands::sync::Options),
     /// Benchmark an object store.
     Objbench(commands::objbench::Options),
     /// Manage the quotas of directories, users and groups.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = help::QUOTA)]
     Quota(commands::quota::Command),
     /// Manage read-only snapshots of directories.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = help::SNAPSHOT)]
     Snapshot(commands::snapshot::Command),
     /// Inspect and recover the data in a mount's staging directory.
     #[command(subcommand)]
     Staging(commands::staging::Command),
     /// Restore files from the trash, or from an earlier moment of the backup.
+    #[command(after_help = help::RESTORE)]
     Restore(commands::restore::Options),
     /// Print the log of changes to a volume.
     Changelog(commands::changelog::Options),
     /// Manage read-only mirrors in other regions, and fail over to them.
-    #[command(subcommand)]
+    #[command(subcommand, after_help = help::MIRROR)]
     Mirror(commands::mirror::Command),
     /// Print the version, the commit and the wire protocol version.
     Version,
@@ -155,6 +148,9 @@ pub(crate) enum Command {
     /// Started by mounts.
     #[command(hide = true)]
     MountWorker { mount_point: PathBuf, socket: i32 },
+    /// Started by systemd when the host shuts down.
+    #[command(hide = true)]
+    MountStop { scope: String },
 }
 
 /// Runs what was typed.
@@ -202,12 +198,13 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Raft(command) => wait(commands::raft::run(command, json)),
         Command::Format(options) => wait(commands::format::run(options, json)),
         Command::Umount(options) => commands::umount::run(&options, json),
+        Command::MountStop { scope } => commands::umount::at_shutdown::run(&scope),
         Command::Upgrade(options) => commands::upgrade::run(&options, json),
         Command::Losses(options) => commands::losses::run(&options, json),
         Command::Status(options) => wait(commands::status::run(options, json)),
         Command::Stats(options) => commands::stats::run(&options, json),
         Command::Profile(options) => commands::profile::run(&options, json),
-        Command::Init(command) => commands::init::run(&command, json),
+        Command::Init(command) => wait(commands::init::run(command, json)),
         Command::Info(options) => wait(commands::info::run(options, json)),
         Command::Lsof(options) => wait(commands::lsof::run(options, json)),
         Command::Evict(options) => wait(commands::evict::run(options, json)),

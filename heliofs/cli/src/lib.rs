@@ -12,6 +12,7 @@
 mod cli;
 mod commands;
 mod directories;
+mod help;
 mod locate;
 #[cfg(test)]
 mod reference;
@@ -21,7 +22,7 @@ mod volume;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::FromArgMatches;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::Cli;
@@ -55,7 +56,8 @@ pub fn run() -> ExitCode {
         Err(failure) => return failure.report(false),
     };
     let json = arguments.iter().any(|argument| argument == "--json");
-    let cli = match Cli::try_parse_from(arguments) {
+    let matches = help::command_line().try_get_matches_from(arguments);
+    let cli = match matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)) {
         Ok(cli) => cli,
         // For programs it is an object on one line, like every other error.
         Err(error) if json && error.use_stderr() => {

@@ -14,12 +14,20 @@ use support::{Cluster, Process, wait_for};
 /// All that can be typed, as the help says; commands that have others below them are not among them.
 fn commands(below: &[&str]) -> Vec<String> {
     let help = run(Command::new(HELIOFS).args(below).arg("--help")).success();
-    let Some((_, listed)) = help.out.split_once("\nCommands:\n") else {
-        return vec![below.join(" ")];
+    // The first level has a heading for each group of commands.
+    let is_list = |part: &&str| {
+        let heading = part.lines().next().and_then(|it| it.strip_suffix(':'));
+        heading.is_some_and(|it| {
+            it == "Commands" || below.is_empty() && !["Options", "Examples"].contains(&it)
+        })
     };
-    listed
-        .lines()
-        .take_while(|line| !line.is_empty())
+    let lists: Vec<&str> = help.out.split("\n\n").filter(is_list).collect();
+    if lists.is_empty() {
+        return vec![below.join(" ")];
+    }
+    lists
+        .iter()
+        .flat_map(|list| list.lines())
         // Texts that go on in the next line are indented further.
         .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next())

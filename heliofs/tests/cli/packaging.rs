@@ -100,7 +100,7 @@ fn the_documented_lines_of_fstab_survive_a_boot_without_network() {
             // As it was written: slashes and commas mean something.
             assert!(text.contains(&format!("What={}\n", fields[0])), "{text}");
             assert!(text.contains("Type=heliofs\n"), "{text}");
-            // Wanted, not required, and nobody waits for it.
+            // Wanted, not required. Only an automount needs nobody to wait for it.
             let automount = fields[3].contains("x-systemd.automount");
             let wanted = match automount {
                 true => format!("{name}.automount"),
@@ -109,7 +109,11 @@ fn the_documented_lines_of_fstab_survive_a_boot_without_network() {
             let by = |how: &str| generated.path(&format!("remote-fs.target.{how}/{wanted}"));
             assert!(by("wants").is_symlink(), "{line}");
             assert!(!by("requires").is_symlink(), "{line}");
-            assert!(!text.contains("Before=remote-fs.target"), "{text}");
+            assert_eq!(
+                text.contains("Before=remote-fs.target"),
+                !automount,
+                "{text}"
+            );
             assert!(!text.contains("local-fs.target"), "{text}");
             let loaded = generated.loaded(&format!("{name}.mount"));
             for said in [

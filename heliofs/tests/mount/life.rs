@@ -411,3 +411,95 @@ fn a_read_only_mount_changes_nothing() {
     }
     assert_eq!(fs::read(mount.join("file")).unwrap(), b"x");
 }
+
+/// Runs a script in a new mount namespace, beside a volume at `mnt` with an unflushed file.
+fn beside_a_bind_mount(script: &str) {
+    let cluster = cluster("bound");
+    let prologue = r#"
+findmnt -rnt fuse.heliofs -o TARGET | xargs -r -n1 umount -cil || true
+mount -t tmpfs run /run
+mkdir mnt bound
+mount_it() { "$HELIOFS" mount -d "$URL" mnt --deferred --flush-age 60s --cache-size 0 --log-file log; }
+mount_it
+echo before >mnt/before
+"#;
+    let epilogue = r#"
+mount_it
+cat mnt/before mnt/after
+"$HELIOFS" umount mnt
+"#;
+    let mut shell = Command::new("unshare");
+    shell
+        .args([
+            "--mount",
+            "--pid",
+            "--kill-child",
+            "--mount-proc",
+            "bash",
+            "-ec",
+        ])
+        .arg([prologue, script, epilogue].concat())
+        .current_dir(&cluster.directory)
+        .env("HELIOFS", HELIOFS)
+        .env("HELIOFS_TOKEN_FILE", &cluster.token_file)
+        .env("URL", cluster.volume_url("bound"));
+    let ran = run(&mut shell).success();
+    assert!(ran.out.ends_with("before\nafter\n"), "{}", ran.out);
+    assert!(ran.err.contains("still mounted elsewhere"), "{}", ran.err);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_unmount_leaves_a_bind_mount_working_and_the_last_one_waits_for_the_flush() {
+    beside_a_bind_mount(
+        r#"
+mount --bind mnt bound
+"$HELIOFS" umount mnt
+echo after >bound/after
+"$HELIOFS" umount bound
+[ -z "$(ls /run/heliofs)" ]
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_unmount_does_not_wait_for_a_container_that_has_the_volume() {
+    beside_a_bind_mount(
+        r#"
+mkfifo started go
+unshare --mount sh -c 'echo >started; read _ <go; echo after >mnt/after; sync mnt/after' &
+read _ <started
+"$HELIOFS" umount mnt
+echo >go
+wait $!
+"#,
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_device_that_cannot_be_opened_is_named() {
+    let cluster = cluster("device");
+    let script = r#"
+findmnt -rnt fuse.heliofs -o TARGET | xargs -r -n1 umount -cil || true
+mkdir mnt
+touch closed && chmod 0 closed && mount --bind closed /dev/fuse
+exec setpriv --bounding-set -dac_override,-dac_read_search "$@" mnt --cache-size 0
+"#;
+    let mut shell = Command::new("unshare");
+    shell
+        .args([
+            "--mount",
+            "bash",
+            "-ec",
+            script,
+            "-",
+            HELIOFS,
+            "mount",
+        ])
+        .arg(cluster.volume_url("device"))
+        .current_dir(&cluster.directory)
+        .env("HELIOFS_TOKEN_FILE", &cluster.token_file);
+    run(&mut shell).failure(1, "cannot open /dev/fuse: Permission denied");
+}

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::locate::buckets::BucketAccess;
 use crate::locate::connect::{self, Access};
-use crate::locate::saved::{Saved, directory, find, is_name};
+use crate::locate::saved::{Saved, directory, find, is_name, names};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::output;
 
@@ -40,25 +40,8 @@ pub(crate) struct Options {
 }
 
 fn list(json: bool) -> Outcome {
-    let mut names = Vec::new();
-    match fs::read_dir(directory()?) {
-        Ok(entries) => {
-            for entry in entries {
-                let path = entry.while_("list the saved names")?.path();
-                if path
-                    .extension()
-                    .is_some_and(|extension| extension == "json")
-                {
-                    names.extend(path.file_stem().map(|it| it.to_string_lossy().into_owned()));
-                }
-            }
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error).while_("list the saved names"),
-    }
-    names.sort();
     let mut rows = Vec::new();
-    for name in names {
+    for name in names()? {
         if let Some(saved) = find(&name)? {
             rows.push((name, saved.meta));
         }

@@ -22,6 +22,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Changing a CA means to change a file on every node and client: it outlives the cluster.
 const CA_VALID: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+/// How long a node's certificate is valid unless a flag says otherwise.
+const VALID_DEFAULT: &str = "730d";
+
 /// Clocks of other machines may be behind this one's.
 const CLOCKS_APART: Duration = Duration::from_secs(3600);
 
@@ -64,7 +67,7 @@ pub(crate) struct Create {
     )]
     dir: PathBuf,
     /// How long the certificates are valid.
-    #[arg(long, value_parser = units::parse_positive_duration, default_value = "730d", value_name = "TIME")]
+    #[arg(long, value_parser = units::parse_positive_duration, default_value = VALID_DEFAULT, value_name = "TIME")]
     valid: Duration,
     /// Replace existing certificates and keys. The CA is never replaced.
     #[arg(long)]
@@ -78,7 +81,7 @@ pub(crate) struct Renew {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// How long the certificates are valid from now.
-    #[arg(long, value_parser = units::parse_positive_duration, default_value = "730d", value_name = "TIME")]
+    #[arg(long, value_parser = units::parse_positive_duration, default_value = VALID_DEFAULT, value_name = "TIME")]
     valid: Duration,
 }
 
@@ -157,6 +160,25 @@ impl Ca {
         })
     }
 
+    fn open_or_create(directory: &Path) -> Outcome<Self> {
+        if Self::files(directory).iter().any(|it| it.exists()) {
+            return Self::open(directory);
+        }
+        Self::create(directory)
+    }
+
+    /// Writes a certificate, and its new key beside it.
+    fn issue(&self, file: &Path, names: &[String], valid: Duration) -> Outcome {
+        let key = new_key()?;
+        let certificate = self.sign(names, &key, valid)?;
+        write(
+            &file.with_extension("key"),
+            key.serialize_pem().as_bytes(),
+            PRIVATE,
+        )?;
+        write(file, certificate.as_bytes(), PUBLIC)
+    }
+
     /// In PEM. It ends with the CA at the latest.
     fn sign(&self, names: &[String], key: &KeyPair, valid: Duration) -> Outcome<String> {
         let now = SystemTime::now();
@@ -225,18 +247,11 @@ fn create(options: &Create, json: bool) -> Outcome {
     }
     fs::create_dir_all(directory).while_(format_args!("create {}", directory.display()))?;
     let [ca_file, ca_key] = Ca::files(directory);
-    let ca = match ca_file.exists() || ca_key.exists() {
-        true => Ca::open(directory)?,
-        false => Ca::create(directory)?,
-    };
+    let ca = Ca::open_or_create(directory)?;
     let mut made = Vec::new();
     for names in &nodes {
-        let key = new_key()?;
-        let certificate = ca.sign(names, &key, options.valid)?;
         let file = file(names);
-        let key_file = file.with_extension("key");
-        write(&key_file, key.serialize_pem().as_bytes(), PRIVATE)?;
-        write(&file, certificate.as_bytes(), PUBLIC)?;
+        ca.issue(&file, names, options.valid)?;
         made.push(file);
     }
     if json {
@@ -249,6 +264,16 @@ fn create(options: &Create, json: bool) -> Outcome {
         ca_file.display(),
         ca_key.display()
     ))
+}
+
+/// Creates the certificate of a host unless the directory has one.
+pub(super) fn ensure(directory: &Path, host: &str) -> Outcome {
+    let file = directory.join(format!("{host}.pem"));
+    if !file.exists() {
+        let valid = units::parse_positive_duration(VALID_DEFAULT).map_err(Failure::new)?;
+        Ca::open_or_create(directory)?.issue(&file, &parse_node(host)?, valid)?;
+    }
+    Ok(())
 }
 
 fn renew(options: &Renew, json: bool) -> Outcome {

@@ -1,6 +1,5 @@
 //! `heliofs console`: a read-only web console for one or more clusters.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -13,6 +12,7 @@ use serde_json::json;
 use crate::locate::connect::Access;
 use crate::locate::resolve::{Intent, Name};
 use crate::service::executor::runtime;
+use crate::service::listen::Listen;
 use crate::service::log::{self, Role};
 use crate::service::signals::Stop;
 use crate::service::{console, service_manager};
@@ -40,10 +40,10 @@ pub(crate) struct Options {
     /// The clusters, each as helio://HOST[:PORT][,HOST[:PORT]…]. NAME is what the pages call it.
     #[arg(required = true, value_name = "[NAME=]META-URL")]
     clusters: Vec<String>,
-    /// The address to serve at. It must be a loopback address unless you set --tls-cert. Port 0
-    /// picks a free port.
+    /// The address to serve at: HOST[:PORT] or :PORT. It must be a loopback address unless you set
+    /// --tls-cert. Port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:7890", value_name = "ADDR")]
-    listen: SocketAddr,
+    listen: Listen<7890>,
     /// The console's TLS certificate (PEM), followed by any intermediate certificates. Browsers
     /// must then use HTTPS.
     #[arg(long, value_name = "FILE")]
@@ -72,7 +72,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
         };
         Tls::load(files, false)
     });
-    let bound = console::bind(options.listen, tls.transpose()?).await?;
+    let bound = console::bind(options.listen.resolve()?, tls.transpose()?).await?;
     let served = bound.serve(Console::start(clusters)?);
     match json {
         true => output::line(json!({ "url": served.url }))?,

@@ -23,6 +23,7 @@ use self::settings::FileSettings;
 use crate::locate::connect::{self, Access};
 use crate::service::executor::{runtime, service_threads};
 use crate::service::health_metrics::HealthMetrics;
+use crate::service::listen::Listen;
 use crate::service::log::{self, Role};
 use crate::service::node::seal_key::SealKey;
 use crate::service::node::{form, hint, keep_private, start};
@@ -48,9 +49,10 @@ pub(crate) struct Options {
     /// The directory for the Raft log and the state. Use a fast, durable disk.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The address to listen on [default: 127.0.0.1:7870].
+    /// The address to listen on: HOST[:PORT], or :PORT for all IPv4 addresses [default:
+    /// 127.0.0.1:7870].
     #[arg(long, value_name = "ADDR")]
-    listen: Option<SocketAddr>,
+    listen: Option<Listen>,
     /// The address at which clients and other nodes reach this node [default: --listen].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -164,14 +166,14 @@ impl Options {
             .take()
             .or_else(|| file.data_dir.clone())
             .ok_or_else(|| missing("--data-dir"))?;
-        let listen = self
-            .listen
-            .or(file.listen)
-            .unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], meta_client::url::PORT_DEFAULT)));
+        let loopback = SocketAddr::from(([127, 0, 0, 1], meta_client::url::PORT_DEFAULT));
+        let listen = self.listen.take().or(file.listen.take());
+        let listen = listen.unwrap_or(Listen::Address(loopback));
         let advertise = match self.advertise.take().or_else(|| file.advertise.clone()) {
             Some(address) => Some(meta_client::url::parse_peer(&address)?),
-            None => None,
+            None => listen.by_name(),
         };
+        let listen = listen.resolve()?;
         let address = advertise.clone().unwrap_or_else(|| listen.to_string());
         if address
             .parse()

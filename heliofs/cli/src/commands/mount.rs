@@ -6,7 +6,7 @@ mod tests;
 pub(crate) mod worker;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -25,6 +25,7 @@ use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::service::mount::identity::Identity;
 use crate::service::mount::options::{self, Scope, Serving, check_mount_point, mount_only_flags};
+use crate::service::mount::units::Units;
 use crate::service::mount::{finish, keeper, program};
 use crate::service::signals::Stop;
 use crate::service::{background, service_manager};
@@ -73,6 +74,9 @@ pub(crate) struct Options {
     /// The path by which the parent of a background mount was started.
     #[arg(long, hide = true)]
     installed_as: Option<PathBuf>,
+    /// mount(8) has started this mount.
+    #[arg(long, hide = true)]
+    from_fstab: bool,
 }
 
 impl Options {
@@ -104,6 +108,8 @@ impl Options {
     pub(crate) fn take_options(&mut self, upgrades: &[String]) -> Outcome {
         self.serving
             .take_options(&mut self.access, Scope::Mount, upgrades)?;
+        // At boot, one early `mkdir` would otherwise leave all programs writing to the local disk.
+        self.serving.may_hide_files = self.from_fstab;
         if let Some(at) = &self.settings().at {
             time::parse(at)?;
         }
@@ -193,7 +199,7 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
         Some(_) => Vec::new(),
         None => options.targets()?,
     };
-    let mount_point = check_mount_point(options.mount_point())?;
+    let mount_point = check_mount_point(options.mount_point(), options.from_fstab)?;
     if options.settings().background && !child {
         let place = match &options.settings().at {
             Some(at) => past::child_arguments(&options, at)?,
@@ -201,12 +207,13 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
         };
         let mut arguments = child_arguments(&options, place, &mount_point, verbose)?;
         arguments.extend(["--installed-as".into(), program::installed()?.into()]);
+        arguments.extend(options.from_fstab.then(|| "--from-fstab".into()));
         let mut environment = options.serving.buckets.to_environment();
         environment.extend(absolute_cloud_files()?);
         environment.push((TYPED_BUCKETS, typed_buckets.into()));
         let token = options.access.token.clone();
         environment.extend(token.map(|token| ("HELIOFS_BACKGROUND_TOKEN", token.into())));
-        let (pid, ready) = background::spawn(&arguments, environment)?;
+        let (pid, ready) = start_in_background(&options, &mount_point, &arguments, environment)?;
         if json {
             return output::print_json(&ready);
         }
@@ -220,6 +227,31 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
     }
     log::name_volume(&targets[0].volume);
     runtime.block_on(serve_alone(&options, targets, note, json))
+}
+
+/// Returns what [`background::spawn`] does.
+fn start_in_background(
+    options: &Options,
+    mount_point: &Path,
+    arguments: &[OsString],
+    environment: Vec<(&'static str, OsString)>,
+) -> Outcome<(u32, serde_json::Value)> {
+    let hides_files = std::fs::read_dir(mount_point).is_ok_and(|mut it| it.next().is_some());
+    let units = Units::plan(mount_point, options.from_fstab);
+    let launcher = units.as_ref().map(Units::launcher).unwrap_or_default();
+    let started = background::spawn(launcher, arguments, environment)?;
+    if let Some(Err(failure)) = units.map(|it| it.order_shutdown()) {
+        output::note(format_args!(
+            "warning: a shutdown may not wait for this mount: {failure}"
+        ));
+    }
+    if hides_files {
+        output::note(format_args!(
+            "warning: the mount hides local files in {}; unmount it to move them",
+            mount_point.display()
+        ));
+    }
+    Ok(started)
 }
 
 fn show_ready(ready: &serde_json::Value) -> String {
@@ -263,7 +295,7 @@ fn absolute_cloud_files() -> Outcome<Vec<(&'static str, OsString)>> {
 fn child_arguments(
     options: &Options,
     place: Vec<OsString>,
-    mount_point: &std::path::Path,
+    mount_point: &Path,
     verbose: u8,
 ) -> Outcome<Vec<OsString>> {
     let (mut given, access) = (options.serving.given.clone(), &options.access);

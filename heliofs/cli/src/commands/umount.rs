@@ -1,5 +1,7 @@
 //! `heliofs umount`: has the mount store everything, unmounts, and waits until its process has ended.
 
+pub(crate) mod at_shutdown;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -66,6 +68,9 @@ impl Drop for Marker {
 /// Who waits longer than this is told for what.
 const SOON: Duration = Duration::from_secs(2);
 
+/// A mount namespace that is just starting or ending may have a copy of the mount for a moment.
+const RELEASED_WITHIN: Duration = Duration::from_secs(5);
+
 /// How often the process is looked at while it ends.
 const POLL: Duration = Duration::from_millis(20);
 
@@ -73,12 +78,28 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     // A mount whose process died can't be resolved through itself: only its parent is.
     let mount_point = mounts::resolve(&options.mount_point)
         .while_(format_args!("find {}", options.mount_point.display()))?;
-    let is_mounted = fuse_client::device_at(&mount_point).is_some();
+    let device = fuse_client::device_at(&mount_point);
+    let is_mounted = device.is_some();
+    let places = match &device {
+        Some(device) => {
+            fuse_client::mount::mount_points_of(device).while_("read the mount table")?
+        }
+        None => Vec::new(),
+    };
+    // The last bind mount of a volume takes the place of its mount point.
+    let is_last = places.len() == 1;
+    let serves = |note: &MountNote| {
+        note.is_there(&mount_point)
+            || is_last
+                && note.device == device
+                && !note.is_there(&note.mount_point)
+                && is_still_mounted(note)
+    };
     let mut notes = mounts::all()?;
-    let is_served = notes.iter().any(|note| note.is_there(&mount_point));
+    let is_served = notes.iter().any(serves);
     // One that was unmounted without this command may still be storing: then that is what there is to wait for.
     notes.retain(|note| match is_mounted {
-        true if is_served => note.is_there(&mount_point),
+        true if is_served => serves(note),
         // A mount that has given up stays in place during its last flush.
         true => note.only_flushes_for(&mount_point),
         false => note.mount_point == mount_point,
@@ -100,6 +121,21 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     }
     if is_mounted || notes.is_empty() {
         unmount(&mount_point, options)?;
+    }
+    let is_flushed =
+        is_served && !options.force && !options.lazy && (options.flush || markers.is_empty());
+    let is_bound = || places.iter().any(|it| fuse_client::device_at(it) == device);
+    if is_flushed
+        && notes
+            .iter()
+            .any(|note| is_bound() || stays_mounted(note, options))
+    {
+        if !json {
+            output::note(
+                "the volume is still mounted elsewhere, as by a bind mount or a container, so its process keeps running",
+            );
+        }
+        notes.clear();
     }
     if may_discard {
         for note in &notes {
@@ -124,6 +160,16 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
         return output::print_json(&json!({ "unmounted": mount_point }));
     }
     Ok(())
+}
+
+/// Whether the mount's process goes on serving another mount namespace.
+fn stays_mounted(note: &MountNote, options: &Options) -> bool {
+    !ends_within(note, options.timeout.min(RELEASED_WITHIN)) && is_still_mounted(note)
+}
+
+/// It is false if the mount does not say. Earlier releases do not know the question.
+fn is_still_mounted(note: &MountNote) -> bool {
+    control::ask(note, Question::IsMounted).is_ok_and(|answer| answer.is_mounted == Some(true))
 }
 
 /// Has the mount store everything. False: it is of an earlier build, and can only be told to do so when it ends.
@@ -231,8 +277,11 @@ fn end(note: &MountNote) -> Outcome {
         "process {} hangs and is killed: its unflushed data is lost",
         note.pid
     ));
-    let pid = Pid::from_raw(note.pid.cast_signed());
-    match kill(pid, Signal::SIGKILL) {
+    signal(note, Signal::SIGKILL)
+}
+
+fn signal(note: &MountNote, signal: Signal) -> Outcome {
+    match kill(Pid::from_raw(note.pid.cast_signed()), signal) {
         Err(Errno::ESRCH) => Ok(()),
         killed => killed.while_(format_args!("end process {}", note.pid)),
     }

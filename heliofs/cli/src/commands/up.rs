@@ -20,6 +20,7 @@ use crate::locate::mounts::MountNote;
 use crate::locate::storage;
 use crate::service::console::{self, Bound, Served};
 use crate::service::executor::{runtime, service_threads};
+use crate::service::listen::Listen;
 use crate::service::log::{self, Role};
 use crate::service::mount::finish;
 use crate::service::mount::options::{Scope, Serving, check_mount_point};
@@ -41,9 +42,10 @@ pub(crate) struct Options {
     /// The mount point. It is created if it is missing.
     #[arg(long, default_value = "heliofs", value_name = "DIR")]
     mount: PathBuf,
-    /// Address of the metadata node, which other mounts can use too. Port 0 picks a free port.
+    /// Address of the metadata node, which other mounts can use too: HOST[:PORT] or :PORT. Port 0
+    /// picks a free port.
     #[arg(long, default_value = "127.0.0.1:0", value_name = "ADDR")]
-    listen: SocketAddr,
+    listen: Listen,
     /// Loopback address of the web console. Port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:0", value_name = "ADDR")]
     console: SocketAddr,
@@ -110,14 +112,15 @@ fn suggest_flag(failure: Failure) -> Failure {
 async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool) -> Outcome {
     let mut stop = Stop::catch()?;
     let (token, token_file) = token(data_dir)?;
-    let mount_point = check_mount_point(&options.mount.to_string_lossy()).map_err(suggest_flag)?;
+    let mount_point =
+        check_mount_point(&options.mount.to_string_lossy(), false).map_err(suggest_flag)?;
     let console = match options.no_console {
         true => None,
         false => Some(console::bind(options.console, None).await?),
     };
     let mut config = NodeConfig::new(NodeId(1), data_dir.join("meta"), connect::secret_of(&token));
     config.raises_core_levels = true;
-    config.listen = options.listen;
+    config.listen = options.listen.resolve()?;
     // Alone in its cluster: nobody to wait for.
     config.raft.heartbeat = std::time::Duration::from_millis(50);
     config.raft.election_min = std::time::Duration::from_millis(150);

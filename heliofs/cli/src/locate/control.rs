@@ -14,7 +14,7 @@ use std::time::Duration;
 use blockstore::store::warmup::{Action, Tier};
 use fuse_client::Mounted;
 use fuse_client::fs::warmup;
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use heliofs_proto::ids::Ino;
 use nix::sys::socket::{getsockopt, sockopt};
 use serde::{Deserialize, Serialize};
@@ -70,6 +70,8 @@ pub(crate) enum Question {
     },
     /// Does the mount know [`Question::Warmup`]? Any response means yes.
     CanWarmUp,
+    /// Is the file system still mounted anywhere, in any namespace?
+    IsMounted,
 }
 
 /// See [`warmup::Warmed`].
@@ -153,6 +155,9 @@ pub(crate) struct Answer {
     /// To [`Question::Warmup`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) warmed: Option<Result<Warmed, String>>,
+    /// To [`Question::IsMounted`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) is_mounted: Option<bool>,
     /// To [`Question::Upgrade`]: one of these two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     upgraded: Option<Upgraded>,
@@ -293,7 +298,7 @@ async fn answer(
     let mut reader = tokio::io::BufReader::new((&mut stream).take(QUESTION_BYTES_MAX));
     reader.read_line(&mut line).await?;
     let (mut counted, mut root, mut root_inode) = (None, None, None);
-    let (mut losses, mut warmed) = (None, None);
+    let (mut losses, mut warmed, mut is_mounted) = (None, None, None);
     let missing = match serde_json::from_str(&line)? {
         Question::Store {
             within_ms,
@@ -352,6 +357,10 @@ async fn answer(
             Vec::new()
         }
         Question::CanWarmUp => Vec::new(),
+        Question::IsMounted => {
+            is_mounted = Some(mounted.unmounted().now_or_never().is_none());
+            Vec::new()
+        }
         Question::Upgrade(mut request) => {
             request.within_ms = request.within_ms.min(UPGRADE_MS_MAX);
             return control.upgrade(PendingUpgrade { request, stream }).await;
@@ -369,6 +378,7 @@ async fn answer(
         root_inode,
         losses,
         warmed,
+        is_mounted,
         ..Answer::default()
     };
     answer.write(&mut stream).await
@@ -386,7 +396,7 @@ pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
         Question::Root | Question::RootInode | Question::Losses { .. } => NAMED_WITHIN,
         Question::Upgrade(request) => Duration::from_millis(request.within_ms) + UPGRADED_WITHIN,
         Question::Warmup { .. } | Question::CanWarmUp => WARMED_WITHIN,
-        Question::GiveUp { .. } | Question::Counts => ANSWERED_WITHIN,
+        Question::GiveUp { .. } | Question::Counts | Question::IsMounted => ANSWERED_WITHIN,
     };
     let mut stream = UnixStream::connect(note.socket())?;
     let mut bytes_max = u64::MAX;

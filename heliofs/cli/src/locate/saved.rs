@@ -42,6 +42,25 @@ pub(crate) fn is_name(name: &str) -> bool {
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
 }
 
+/// All saved names, in order.
+pub(crate) fn names() -> Outcome<Vec<String>> {
+    let entries = match std::fs::read_dir(directory()?) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.while_("list the saved names")?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let file = entry.while_("list the saved names")?.file_name();
+        names.extend(
+            file.to_string_lossy()
+                .strip_suffix(".json")
+                .map(str::to_owned),
+        );
+    }
+    names.sort();
+    Ok(names)
+}
+
 /// What was saved under a name; `None`: nothing was, or it is no name.
 pub(crate) fn find(name: &str) -> Outcome<Option<Saved>> {
     if !is_name(name) {

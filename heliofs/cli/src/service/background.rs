@@ -21,12 +21,17 @@ pub(crate) fn is_child() -> bool {
 }
 
 /// Starts the child with `arguments`, and `environment` in addition to ours, and waits for its word; its process id and what it said.
+/// `launcher` is empty, or a command that replaces itself with the child.
 pub(crate) fn spawn(
+    launcher: Vec<OsString>,
     arguments: &[OsString],
     environment: Vec<(&'static str, OsString)>,
 ) -> Outcome<(u32, Value)> {
     let program = std::env::current_exe().while_("find this program")?;
-    let mut child = Command::new(program)
+    let mut words = launcher;
+    words.push(program.into());
+    let mut child = Command::new(&words[0])
+        .args(&words[1..])
         .args(arguments)
         .env(CHILD, "1")
         .envs(environment)

@@ -13,6 +13,7 @@ use heliofs_sdk::internal::mount_options::split;
 use meta_client::url;
 
 use crate::locate::{mounts, saved};
+use crate::service::systemd;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::output;
 
@@ -70,10 +71,16 @@ fn unmounter(arguments: &[OsString]) -> Outcome<Vec<OsString>> {
 
 /// Source: mount(8), "EXTERNAL HELPERS".
 fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
-    let mut translated: Vec<OsString> =
-        ["heliofs", "mount", "-d", "--wait-for-cluster", WAIT_AT_BOOT]
-            .map(OsString::from)
-            .into();
+    let mut translated: Vec<OsString> = [
+        "heliofs",
+        "mount",
+        "-d",
+        "--from-fstab",
+        "--wait-for-cluster",
+        WAIT_AT_BOOT,
+    ]
+    .map(OsString::from)
+    .into();
     let mut places = Vec::new();
     let mut remount = None;
     let (mut needs_network, mut is_past) = (false, false);
@@ -115,8 +122,13 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
                 )));
             }
             _ => {
-                places.push(argument);
-                translated.push(argument.clone());
+                let place = if places.is_empty() {
+                    as_written(argument)?
+                } else {
+                    argument.clone()
+                };
+                places.push(place.clone());
+                translated.push(place);
             }
         }
     }
@@ -152,13 +164,32 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
     }
 }
 
+/// Undoes what mount(8) does to a saved name that is also a file in its working directory. systemd
+/// runs it in `/`, so the name `photos` arrives as `/photos`.
+fn as_written(source: &OsStr) -> Outcome<OsString> {
+    if !Path::new(source).is_absolute() {
+        return Ok(source.to_owned());
+    }
+    let is_meant = |name: &String| std::fs::canonicalize(name).is_ok_and(|path| path == source);
+    let name = saved::names()?.into_iter().find(is_meant);
+    Ok(name.map_or_else(|| source.to_owned(), OsString::from))
+}
+
+/// A field of fstab or utab. Source: fstab(5); libmount reads octal numbers of all bytes.
+pub(crate) fn escape(field: &[u8]) -> Vec<u8> {
+    let escape = |byte: &u8| match byte {
+        b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
+        other => vec![*other],
+    };
+    field.iter().flat_map(escape).collect()
+}
+
 /// Whether systemd itself has started the mount(8) that calls this helper, for a mount unit. It
 /// remounts those only to reload them. Source: systemd.exec(5), "$SYSTEMD_EXEC_PID".
 fn is_reload() -> bool {
-    let parent = nix::unistd::getppid().to_string();
-    let groups = std::fs::read_to_string(format!("/proc/{parent}/cgroup")).unwrap_or_default();
-    std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == parent)
-        && groups.lines().any(|group| group.ends_with(".mount"))
+    let parent = nix::unistd::getppid().as_raw().cast_unsigned();
+    std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == parent.to_string())
+        && systemd::unit_of(parent).is_some_and(|unit| unit.ends_with(".mount"))
 }
 
 /// Upgrades the mount, with those `-o` options among `arguments` that an upgrade can change.
@@ -225,7 +256,7 @@ mod tests {
             translated("/sbin/mount.heliofs helio://a,b/v /mnt -n -o rw,_netdev")
                 .unwrap()
                 .join(" "),
-            "heliofs mount -d --wait-for-cluster 60s helio://a,b/v /mnt -o rw,_netdev"
+            "heliofs mount -d --from-fstab --wait-for-cluster 60s helio://a,b/v /mnt -o rw,_netdev"
         );
         assert_eq!(translated("/usr/bin/heliofs status x").unwrap().len(), 3);
         assert!(

@@ -8,7 +8,9 @@ pub(crate) mod messages;
 pub(crate) mod options;
 pub(crate) mod program;
 pub(crate) mod subdir;
+pub(crate) mod units;
 pub(crate) mod upgrade;
+mod utab;
 
 use std::time::Duration;
 

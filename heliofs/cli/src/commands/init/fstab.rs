@@ -11,6 +11,7 @@ use super::creds::TOKEN;
 use super::place::Place;
 use crate::cli::{Cli, Command};
 use crate::locate::saved;
+use crate::service::fstab;
 use crate::show::failure::{Failure, Outcome};
 
 const FSTAB: &str = "/etc/fstab";
@@ -18,21 +19,18 @@ const FSTAB: &str = "/etc/fstab";
 /// What systemd calls our type, and what the kernel does.
 const TYPES: [&str; 2] = ["heliofs", "fuse.heliofs"];
 
-/// Without the first systemd mounts before there is a network; without the second a boot waits for the volume.
-const AT_BOOT: [&str; 2] = ["_netdev", "nofail"];
+/// With these, systemd mounts after the network is up, boots even if the mount fails, and starts
+/// logins and cron only after its attempt, so that they do not write to the disk beneath.
+const AT_BOOT: [&str; 3] = ["_netdev", "nofail", "x-systemd.before=remote-fs.target"];
+
+/// With this option, a program that uses the directory waits for the mount anyway.
+const AUTOMOUNT: &str = "x-systemd.automount";
 
 /// Which volume where.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// helio://HOST[,HOST…]/VOLUME, or a name that root has saved with `heliofs auth`.
-    #[arg(value_name = "META-URL")]
-    url: String,
-    /// The mount point.
-    directory: String,
-    /// Additional mount options, separated by commas, such as cache-size=50G or
-    /// x-systemd.automount.
-    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
-    options: Vec<String>,
+    #[command(flatten)]
+    entry: Entry,
     /// Add the entry to fstab. It replaces an existing heliofs entry for the same mount point.
     #[arg(long)]
     write: bool,
@@ -40,16 +38,30 @@ pub(crate) struct Options {
     place: Place,
 }
 
-impl Options {
+/// One line of fstab.
+#[derive(Args)]
+pub(super) struct Entry {
+    /// helio://HOST[,HOST…]/VOLUME, or a name that root has saved with `heliofs auth`.
+    #[arg(value_name = "META-URL")]
+    pub(super) url: String,
+    /// The mount point.
+    pub(super) directory: String,
+    /// Additional mount options, separated by commas, such as cache-size=50G or
+    /// x-systemd.automount.
+    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
+    pub(super) options: Vec<String>,
+}
+
+impl Entry {
     /// Errors: what would fail at boot.
-    fn check(&self) -> Outcome {
+    pub(super) fn check(&self, place: &Place) -> Outcome {
         if !self.directory.starts_with('/') || self.directory.trim_end_matches('/').is_empty() {
             return Err(
                 Failure::usage(format!("`{}` is not a valid mount point", self.directory))
                     .hint("use an absolute path, such as /photos"),
             );
         }
-        if !self.place.is_this_machine() || saved::find(&self.url)?.is_none() {
+        if !place.is_this_machine() || saved::find(&self.url)?.is_none() {
             for url in parse_list(&self.url)? {
                 url.require_volume()?;
             }
@@ -74,7 +86,13 @@ impl Options {
     fn line(&self) -> String {
         let given = self.options.iter().map(String::as_str);
         let given = given.filter(|it| !it.is_empty() && !AT_BOOT.contains(it));
-        let options: Vec<&str> = AT_BOOT.into_iter().chain(given).collect();
+        let is_automount = self.options.iter().any(|it| it == AUTOMOUNT);
+        let at_boot = if is_automount {
+            &AT_BOOT[..2]
+        } else {
+            &AT_BOOT
+        };
+        let options: Vec<&str> = at_boot.iter().copied().chain(given).collect();
         let fields = [
             self.url.as_str(),
             directory_of(&self.directory),
@@ -84,19 +102,47 @@ impl Options {
         let [url, directory, options] = fields;
         format!("{url}  {directory}  heliofs  {options}  0  0")
     }
+
+    /// Adds it to fstab, and installs the helpers of mount(8).
+    pub(super) fn write(&self, place: &Place, report: &mut Report) -> Outcome {
+        let line = self.line();
+        let before = place.read(FSTAB)?.unwrap_or_default();
+        if before.contains(&0) {
+            return Err(
+                Failure::new("fstab is not plain text, and mount(8) cannot read it")
+                    .hint("save it again as UTF-8"),
+            );
+        }
+        let merged = merge(&before, &line).map_err(|other| {
+            Failure::new(format!(
+                "fstab already has an entry for this mount point: {other}"
+            ))
+            .hint("choose another directory, or remove that line")
+        })?;
+        let file = place.at(FSTAB);
+        let found = fs::symlink_metadata(&file).ok();
+        if found.as_ref().is_some_and(fs::Metadata::is_symlink) {
+            return Err(Failure::new(format!("{} is a symbolic link", file.display())).hint(
+            "another tool probably manages it; run this command without --write and add the entry there",
+        ));
+        }
+        let mode = found.map_or(0o644, |found| found.permissions().mode() & 0o7777);
+        place.replace(FSTAB, &merged.text, mode, None, report)?;
+        if merged.text != before {
+            let replaced = merged.replaced.iter();
+            report.done.extend(replaced.map(|old| format!("- {old}")));
+            report.done.push(format!("+ {line}"));
+        }
+        place.link_helpers(report)
+    }
 }
 
 fn directory_of(typed: &str) -> &str {
     typed.trim_end_matches('/')
 }
 
-/// Source: fstab(5); libmount reads octal numbers of all bytes.
 fn escape(field: &str) -> String {
-    let escape = |letter: char| match letter {
-        ' ' | '\t' | '\n' | '\\' => format!("\\{:03o}", u32::from(letter)),
-        other => other.to_string(),
-    };
-    field.chars().map(escape).collect()
+    String::from_utf8_lossy(&fstab::escape(field.as_bytes())).into_owned()
 }
 
 /// A whole fstab with a line more.
@@ -140,52 +186,22 @@ fn merge(before: &[u8], line: &str) -> Result<Merged, String> {
 }
 
 pub(super) fn run(options: &Options) -> Outcome<Report> {
-    options.check()?;
-    let (place, line) = (&options.place, options.line());
+    let (place, entry) = (&options.place, &options.entry);
+    entry.check(place)?;
     let mut report = Report::default();
     if !options.write {
-        report.done.push(line);
+        report.done.push(entry.line());
         return Ok(report);
     }
-    let before = place.read(FSTAB)?.unwrap_or_default();
-    if before.contains(&0) {
-        return Err(
-            Failure::new("fstab is not plain text, and mount(8) cannot read it")
-                .hint("save it again as UTF-8"),
-        );
-    }
-    let merged = merge(&before, &line).map_err(|other| {
-        Failure::new(format!(
-            "fstab already has an entry for this mount point: {other}"
-        ))
-        .hint("choose another directory, or remove that line")
-    })?;
-    let file = place.at(FSTAB);
-    let found = fs::symlink_metadata(&file).ok();
-    if found.as_ref().is_some_and(fs::Metadata::is_symlink) {
-        return Err(Failure::new(format!("{} is a symbolic link", file.display())).hint(
-            "another tool probably manages it; run this command without --write and add the entry there",
-        ));
-    }
-    let mode = found.map_or(0o644, |found| found.permissions().mode() & 0o7777);
-    place.replace(FSTAB, &merged.text, mode, None, &mut report)?;
-    if merged.text != before {
-        let replaced = merged.replaced.iter();
-        report.done.extend(replaced.map(|old| format!("- {old}")));
-        report.done.push(format!("+ {line}"));
-    }
-    place.link_helpers(&mut report)?;
-    let has_token = options
-        .options
-        .iter()
-        .any(|it| it.starts_with("token-file="));
-    let is_saved = !options.url.starts_with("helio://");
+    entry.write(place, &mut report)?;
+    let has_token = entry.options.iter().any(|it| it.starts_with("token-file="));
+    let is_saved = !entry.url.starts_with("helio://");
     if !has_token && !is_saved && place.read(TOKEN)?.is_none() {
         let creds = format!("heliofs init creds mount{}", place.flag());
         report.next.push(creds);
     }
     if place.is_this_machine() {
-        let directory = &options.directory;
+        let directory = &entry.directory;
         report.next.push(format!(
             "mkdir -p '{directory}' && systemctl daemon-reload && mount '{directory}'"
         ));

@@ -11,6 +11,7 @@ use heliofs_sdk::internal::whole_file::write_for;
 use meta_client::text;
 
 use super::Report;
+use crate::service::systemd;
 use crate::show::failure::{Failure, Outcome, While};
 
 /// The user of the units, as packages make it.
@@ -23,7 +24,7 @@ const PROGRAMS: [&str; 2] = ["/usr/bin/heliofs", "/usr/local/bin/heliofs"];
 const HELPERS: [&str; 3] = ["mount.heliofs", "mount.fuse.heliofs", "umount.fuse.heliofs"];
 
 /// Permission bits of what everybody may read.
-const PUBLIC: u32 = 0o644;
+pub(super) const PUBLIC: u32 = 0o644;
 
 /// A user and its group.
 pub(super) type Owner = (u32, u32);
@@ -84,12 +85,26 @@ impl Place {
         }
     }
 
-    /// Writes a file, unless another one is there.
-    pub(super) fn put(&self, path: &str, bytes: &[u8], report: &mut Report) -> Outcome {
-        let found = self.read(path)?;
-        if found.is_some_and(|found| found != bytes) && !self.force {
+    /// Errors: this machine is to be set up, and its systemd cannot be used.
+    pub(super) fn require_systemd(&self) -> Outcome {
+        if self.is_this_machine() && !systemd::is_manager() {
+            return Err(Failure::new("this command needs root, on a host that systemd runs")
+                .hint("with --root DIR it only writes the files, and `heliofs meta --config` runs a node"));
+        }
+        Ok(())
+    }
+
+    /// Errors: a file with other content is there, and may not be replaced.
+    pub(super) fn check(&self, path: &str, bytes: &[u8]) -> Outcome {
+        if self.read(path)?.is_some_and(|found| found != bytes) && !self.force {
             return Err(self.differs(path));
         }
+        Ok(())
+    }
+
+    /// Writes a file, unless another one is there.
+    pub(super) fn put(&self, path: &str, bytes: &[u8], report: &mut Report) -> Outcome {
+        self.check(path, bytes)?;
         self.replace(path, bytes, PUBLIC, None, report)
     }
 

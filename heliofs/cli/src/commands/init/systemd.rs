@@ -12,10 +12,11 @@ use super::creds::TOKEN;
 use super::place::{Place, parse_name};
 use super::{Report, variables};
 use crate::cli::Cli;
+use crate::service::listen::Listen;
 use crate::show::failure::{Failure, Outcome, While};
 
 /// A node's settings as packages ship them.
-const SETTINGS: &str = include_str!("../../../../../packaging/etc/node.toml");
+pub(super) const SETTINGS: &str = include_str!("../../../../../packaging/etc/node.toml");
 
 /// What a node is called unless it is told: packages ship settings for it.
 const NODE: &str = "node";
@@ -33,7 +34,7 @@ const SHIPPED: [&str; 3] = [
 /// A unit, by its name and as packages ship it.
 type Unit = (&'static str, &'static str);
 
-const NODE_UNIT: Unit = (
+pub(super) const NODE_UNIT: Unit = (
     "heliofs-meta@.service",
     include_str!("../../../../../packaging/systemd/heliofs-meta@.service"),
 );
@@ -82,10 +83,10 @@ pub(crate) struct Node {
     /// The node's ID in its cluster. It must not be 0, and must never be reused with another disk.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// This machine's address in the cluster's network [default: 127.0.0.1:7870, reachable from
-    /// this machine only].
+    /// This machine's address in the cluster's network: HOST[:PORT] or :PORT [default:
+    /// 127.0.0.1:7870, reachable from this machine only].
     #[arg(long, value_name = "ADDR")]
-    listen: Option<SocketAddr>,
+    listen: Option<Listen>,
     /// The address at which clients and other nodes reach this node [default: --listen].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -150,7 +151,7 @@ pub(super) fn run(command: &Command) -> Outcome<Report> {
 }
 
 /// Writes a unit if no package has.
-fn put_unit(place: &Place, (name, text): Unit, report: &mut Report) -> Outcome {
+pub(super) fn put_unit(place: &Place, (name, text): Unit, report: &mut Report) -> Outcome {
     let is_shipped = |folder: &&str| place.at(folder).join(name).exists();
     if SHIPPED.iter().any(is_shipped) {
         return Ok(());
@@ -179,7 +180,7 @@ impl Node {
         };
         set("id", self.id.to_string());
         set("data_dir", format!("\"/var/lib/heliofs/{}\"", self.name));
-        if let Some(listen) = self.listen {
+        if let Some(listen) = &self.listen {
             set("listen", format!("\"{listen}\""));
         }
         if let Some(advertise) = &self.advertise {
@@ -208,6 +209,7 @@ impl Node {
         report.next.push(place.enable(&unit));
         let address = self
             .listen
+            .as_ref()
             .map_or("127.0.0.1".to_owned(), |it| it.to_string());
         report.next.push(format!(
             "heliofs raft init helio://{address}   # on the first node only; add the others with heliofs raft add"

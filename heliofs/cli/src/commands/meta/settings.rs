@@ -9,6 +9,7 @@ use meta_server::config::ReadMode;
 use serde::{Deserialize, Deserializer};
 
 use super::mirror;
+use crate::service::listen::Listen;
 use crate::service::tls;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::units::{self, excerpt};
@@ -19,7 +20,7 @@ use crate::show::units::{self, excerpt};
 pub(super) struct FileSettings {
     pub(super) id: Option<u64>,
     pub(super) data_dir: Option<PathBuf>,
-    pub(super) listen: Option<SocketAddr>,
+    pub(super) listen: Option<Listen>,
     pub(super) advertise: Option<String>,
     pub(super) peers: Vec<String>,
     pub(super) metrics: Option<SocketAddr>,

@@ -70,6 +70,8 @@ fn effect(options: Outcome<Options>) -> Result<String, u8> {
         ..
     } = options.map_err(|it| it.code())?;
     serving.given = Default::default();
+    // Only fstab has this, and it is no option.
+    serving.may_hide_files = false;
     // These take effect through `access`.
     (serving.settings.token_file, serving.settings.tls_ca) = (None, None);
     Ok(format!("{access:?} {serving:?}"))

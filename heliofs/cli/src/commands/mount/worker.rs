@@ -213,7 +213,10 @@ impl Starting {
 
     async fn mount(&mut self, options: &Options) -> Outcome<Serving> {
         let targets = options.targets()?;
-        let mut note = self.note(options, check_mount_point(options.mount_point())?)?;
+        let mut note = self.note(
+            options,
+            check_mount_point(options.mount_point(), options.from_fstab)?,
+        )?;
         log::name_volume(&targets[0].volume);
         let regions = locate(options, targets, &mut note, &mut self.stop).await?;
         let worker = Worker {

@@ -15,11 +15,12 @@ use meta_client::regions::RegionSet;
 use tokio_util::sync::CancellationToken;
 
 use super::options::Serving;
-use super::subdir;
+use super::{subdir, utab};
 use crate::locate::control::Counts;
 use crate::locate::mounts::MountNote;
 use crate::locate::regions;
 use crate::service::serve_metrics::{self, Exposed};
+use crate::service::{background, systemd};
 use crate::show::failure::{Failure, Outcome, While};
 
 /// How often a successor tries to take over the metrics port, which is free once its predecessor
@@ -88,6 +89,9 @@ impl Serving {
             let root = subdir::find(&attached.session, &attached.volume, path).await?;
             attached.coherence.set_root(root);
         }
+        if inherited.is_none() && background::is_child() && systemd::is_manager() {
+            utab::mark_as_network(&attached.volume, &note.mount_point)?;
+        }
         let (flags, guard) = (
             self.flags(attached),
             (!has_keeper).then(std::env::current_exe),
@@ -96,6 +100,7 @@ impl Serving {
             volume: attached.volume.clone(),
             fs: attached.options.clone(),
             allow_other: self.settings.allow_other || nix::unistd::geteuid().is_root(),
+            nonempty: self.may_hide_files,
             threads: self.settings.threads.unwrap_or(0),
             dev: !flags.no_dev,
             suid: !flags.no_suid,

@@ -28,6 +28,8 @@ pub(crate) struct Serving {
     pub(crate) settings: Settings,
     pub(crate) passphrase: PassphraseSource,
     pub(crate) buckets: BucketAccess,
+    /// Whether the mount point may have files in it.
+    pub(crate) may_hide_files: bool,
 }
 
 impl Serving {
@@ -143,8 +145,9 @@ pub(crate) fn default_log_file() -> PathBuf {
     }
 }
 
-/// An existing, empty directory; absolute, without links. A mount whose process died is cleared away.
-pub(crate) fn check_mount_point(given: &str) -> Outcome<PathBuf> {
+/// An existing directory, which is empty unless the mount `may_hide_files`; absolute, without links.
+/// A mount whose process died is cleared away.
+pub(crate) fn check_mount_point(given: &str, may_hide_files: bool) -> Outcome<PathBuf> {
     let path = Path::new(given);
     let missing = || {
         Failure::new(format!("the mount point {given} does not exist"))
@@ -161,16 +164,20 @@ pub(crate) fn check_mount_point(given: &str) -> Outcome<PathBuf> {
     }
     match std::fs::read_dir(&resolved) {
         Ok(mut entries) => match entries.next() {
-            None => std::fs::canonicalize(&resolved)
+            Some(_) if !may_hide_files => Err(Failure::new(format!(
+                "the mount point {given} is not empty"
+            ))
+            .hint(
+                "its files would be hidden: choose an empty directory, or unmount what is there",
+            )),
+            _ => std::fs::canonicalize(&resolved)
                 .while_(format_args!("use {given} as a mount point")),
-            Some(_) => Err(Failure::new(format!("the mount point {given} is not empty"))
-                .hint("its files would be hidden: choose an empty directory, or unmount what is there")),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(missing()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => {
-            Err(Failure::new(format!("the mount point {given} is not a directory"))
-                .hint("choose an empty directory"))
-        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => Err(Failure::new(
+            format!("the mount point {given} is not a directory"),
+        )
+        .hint("choose an empty directory")),
         Err(error) => Err(error).while_(format_args!("use {given} as a mount point")),
     }
 }
@@ -183,11 +190,12 @@ mod tests {
     fn a_mount_point_must_be_an_empty_directory() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
-        assert!(check_mount_point(&at("missing")).is_err());
+        assert!(check_mount_point(&at("missing"), false).is_err());
         std::fs::write(at("file"), "").unwrap();
-        assert!(check_mount_point(&at("file")).is_err());
-        assert!(check_mount_point(&at("")).is_err());
+        assert!(check_mount_point(&at("file"), false).is_err());
+        assert!(check_mount_point(&at(""), false).is_err());
+        assert!(check_mount_point(&at(""), true).is_ok());
         std::fs::create_dir(at("empty")).unwrap();
-        assert!(check_mount_point(&at("empty")).is_ok());
+        assert!(check_mount_point(&at("empty"), false).is_ok());
     }
 }

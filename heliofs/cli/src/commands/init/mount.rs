@@ -1,0 +1,89 @@
+//! `heliofs init mount`: installs a client's bundle, and mounts its volume now and at every boot.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use heliofs_sdk::internal::whole_file::PRIVATE;
+
+use super::bundle::Bundle;
+use super::place::{PUBLIC, Place, parse_name};
+use super::{Report, fstab};
+use crate::service::mount::options::check_mount_point;
+use crate::service::systemd;
+use crate::show::failure::{Failure, Outcome, While};
+
+/// From which file, and where.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// The volume's .client file, or `-` for standard input.
+    file: PathBuf,
+    /// The mount point. It is created if it is missing.
+    directory: String,
+    /// Additional mount options, separated by commas, such as cache-size=50G.
+    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
+    options: Vec<String>,
+    #[command(flatten)]
+    place: Place,
+}
+
+/// A mount from fstab would hide the files of a directory that was named by mistake.
+fn check_directory(directory: &str) -> Outcome {
+    let path = Path::new(directory);
+    if !path.exists()
+        || fuse_client::mount::containing(path)
+            .is_ok_and(|it| it.is_some_and(|it| it.mount_point == path))
+    {
+        return Ok(());
+    }
+    check_mount_point(directory, false).map(drop)
+}
+
+pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
+    let Bundle::Client(client) = Bundle::read(&options.file)? else {
+        return Err(
+            Failure::usage("this file is for a node, and has the cluster's secrets")
+                .hint("`heliofs init client` writes a file for clients"),
+        );
+    };
+    let (place, directory) = (&options.place, &options.directory);
+    let name = parse_name(&client.name).map_err(Failure::usage)?;
+    let (token_file, ca_file) = (
+        format!("/etc/heliofs/{name}.token"),
+        format!("/etc/heliofs/{name}.pem"),
+    );
+    let mut mount_options = vec![
+        format!("token-file={token_file}"),
+        format!("tls-ca={ca_file}"),
+    ];
+    mount_options.extend(options.options.iter().cloned());
+    let entry = fstab::Entry {
+        url: client.url,
+        directory: directory.clone(),
+        options: mount_options,
+    };
+    entry.check(place)?;
+    if place.is_this_machine() {
+        check_directory(directory)?;
+    }
+    let token = format!("{}\n", client.token);
+    place.check(&token_file, token.as_bytes())?;
+    place.check(&ca_file, client.ca.as_bytes())?;
+    place.replace(&token_file, token.as_bytes(), PRIVATE, None, report)?;
+    place.replace(&ca_file, client.ca.as_bytes(), PUBLIC, None, report)?;
+    entry.write(place, report)?;
+    if !place.at(directory).exists() && !fuse_client::mount::is_dead(&place.at(directory)) {
+        fs::create_dir_all(place.at(directory)).while_(format_args!("create {directory}"))?;
+    }
+    if !place.is_this_machine() {
+        return Ok(());
+    }
+    if systemd::is_manager() {
+        systemd::run("systemctl", ["daemon-reload"])?;
+    }
+    systemd::run("mount", ["--target", directory])?;
+    report
+        .done
+        .push(format!("{} is mounted at {directory}", entry.url));
+    Ok(())
+}

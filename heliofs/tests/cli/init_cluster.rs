@@ -1,0 +1,109 @@
+//! `heliofs init cluster` and the hosts' files, without systemd. `hosts` runs them for real.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::support::cluster::{HELIOFS, Ran, run};
+use crate::support::{Process, free_ports, scratch, wait_for};
+
+fn heliofs(folder: &Path, line: &str) -> Ran {
+    run(Command::new(HELIOFS)
+        .current_dir(folder)
+        .args(line.split(' ')))
+}
+
+fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(folder).unwrap().map(|it| it.unwrap().path());
+    paths
+        .map(|it| (it.clone(), fs::read(it).unwrap()))
+        .collect()
+}
+
+#[test]
+fn a_prepared_cluster_keeps_its_secrets_whatever_is_typed() {
+    let scratch = scratch();
+    let folder = scratch.path();
+    for (line, why) in [
+        ("west a a:7871", "named twice"),
+        ("west ca", "cannot be the name"),
+        ("West a", "lower-case"),
+        ("west a --mirror-of west", "itself"),
+    ] {
+        heliofs(folder, &format!("init cluster {line}")).failure(2, why);
+    }
+    heliofs(folder, "init cluster east d --mirror-of west").failure(1, "west.cluster is missing");
+    assert!(files(folder).is_empty());
+
+    heliofs(folder, "init cluster west a 10.0.0.2:1 [fd00::3]").success();
+    let first = files(folder);
+    for path in first.keys().filter(|it| it.extension().unwrap() != "pem") {
+        let mode = fs::metadata(path).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600, "{}", path.display());
+    }
+    heliofs(folder, "init cluster west a,10.0.0.2:1,[fd00::3]").success();
+    heliofs(folder, "init cluster west a b").failure(1, "other hosts");
+    assert_eq!(files(folder), first);
+
+    heliofs(folder, "init cluster west a b --force").success();
+    for name in ["west.token", "west.seal-key", "ca.key", "a.key"] {
+        assert_eq!(
+            fs::read(folder.join(name)).unwrap(),
+            first[&folder.join(name)],
+            "{name}"
+        );
+    }
+    fs::remove_file(folder.join("west.seal-key")).unwrap();
+    heliofs(folder, "init cluster west a b").failure(1, "west.seal-key is missing");
+}
+
+#[test]
+#[ignore = "needs root and systemd"]
+fn an_image_keeps_edited_settings_and_takes_no_other_host_s_file() {
+    crate::support::need_root();
+    let scratch = scratch();
+    let (folder, etc) = (scratch.path(), scratch.path().join("image/etc/heliofs"));
+    // Otherwise the program would be copied there.
+    fs::create_dir_all(folder.join("image/usr/bin")).unwrap();
+    fs::write(folder.join("image/usr/bin/heliofs"), "").unwrap();
+    heliofs(folder, "init cluster west a b c").success();
+    let install = |file: &str| heliofs(folder, &format!("init node {file} --root image"));
+    install("west.token").failure(2, "not a complete .node");
+    heliofs(folder, "init mount west-a.node /photos --root image").failure(2, "for a node");
+
+    install("west-a.node").success();
+    let settings = fs::read_to_string(etc.join("node.toml")).unwrap();
+    assert!(settings.contains("listen = \"0.0.0.0:7870\""), "{settings}");
+    fs::write(
+        etc.join("node.toml"),
+        settings.replace("#metrics", "metrics"),
+    )
+    .unwrap();
+    let edited = files(&etc);
+    install("west-a.node").success();
+    install("west-b.node").failure(1, "node.toml exists");
+    assert_eq!(files(&etc), edited);
+}
+
+#[test]
+fn a_node_listens_on_a_host_name_and_is_known_by_it() {
+    let scratch = scratch();
+    let address = format!("localhost:{}", free_ports(1)[0]);
+    let token = "--token 0123456789abcdef";
+    let line = format!("meta --data-dir node --listen {address} --peers {address} {token}");
+    let log = scratch.path().join("log");
+    let mut node = Process::start("node", &log, HELIOFS.as_ref(), |command| {
+        command.current_dir(scratch.path()).args(line.split(' '));
+    });
+    wait_for("a leader", Duration::from_secs(60), || {
+        assert!(node.ended().is_none(), "{}", node.log());
+        let status = heliofs(
+            scratch.path(),
+            &format!("raft status helio://{address} --json {token}"),
+        );
+        (status.code == 0 && status.json()["leader_address"] == address.as_str()).then_some(())
+    });
+}

@@ -1,0 +1,110 @@
+# shellcheck shell=bash
+# Runs $PAGE on eight machines, with $WEED as the object store of both regions.
+
+MACHINES=(10.{1,2}.0.{1,2,3,9})
+
+start_object_store() {
+    heliofs cert create --dir store s3.west.example,s3.east.example >/dev/null
+    local region identities=
+    for region in WEST EAST; do
+        identities+="${identities:+,}{\"name\":\"$region\",\"actions\":[\"Admin\"],"
+        identities+="\"credentials\":[{\"accessKey\":\"$region-KEY\",\"secretKey\":\"$region-SECRET\"}]}"
+    done
+    echo "{\"identities\":[$identities]}" >store/identities.json
+    # It names sockets in /tmp by their ports, which the servers of other tests may use too.
+    # shellcheck disable=SC2016
+    unshare --mount bash -ec 'cd store; exec 3<"$0"; mount -t tmpfs tmp /tmp; exec /proc/self/fd/3 "$@"' "$WEED" \
+        server -dir=/tmp -ip=127.0.0.1 -ip.bind=0.0.0.0 -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=100 \
+        -filer -s3 -s3.port.https=443 -s3.config=/proc/self/cwd/identities.json -s3.port.iceberg=0 -s3.port.lance=0 \
+        -s3.cert.file=/proc/self/cwd/s3.west.example.pem -s3.key.file=/proc/self/cwd/s3.west.example.key >store.log 2>&1 &
+    printf '127.0.0.1 localhost\n%s s3.west.example s3.east.example\n' "$OUTSIDE" >store/hosts
+    mount --bind store/hosts /etc/hosts
+    export SSL_CERT_FILE=$WORK/store/ca.pem
+}
+
+start_machines() {
+    local machine
+    for machine in "${MACHINES[@]}"; do
+        create "$machine"
+        cp store/hosts "$machine/root/etc/hosts"
+        cp store/ca.pem "$machine/root/etc/ssl/certs/ca-certificates.crt"
+        power_on "$machine"
+    done
+    for machine in "${MACHINES[@]}"; do await_boot "$machine"; done
+}
+
+ssh() { on "${1#root@}" "${@:2}"; }
+
+# blocks LANGUAGE
+blocks() { sed -n "/^\`\`\`$1\$/,/^\`\`\`\$/{/^\`\`\`/d;p}" "$PAGE"; }
+
+run_page() {
+    blocks sh >page
+    # shellcheck source=/dev/null
+    (source page) </dev/null | tee printed
+    [[ $(tail -n 1 printed) == "$(blocks text)" ]] || fail "the page promises other output"
+}
+
+# as REGION COMMAND…: runs heliofs as the page says.
+as() { heliofs "${@:2}" --token-file "$SECRETS/$1.token" --tls-ca "$SECRETS/ca.pem"; }
+
+# What a repeated command must leave alone.
+fingerprint() {
+    sha256sum "$SECRETS"/* 10.*/root/etc/{heliofs/*,fstab}
+    pgrep -f '^/usr/bin/heliofs meta|^heliofs mount-worker'
+}
+
+check_security() {
+    rejects TLS heliofs status helio://10.1.0.1 --token-file "$SECRETS/west.token"
+    rejects token heliofs admin list token helio://10.1.0.1 --token-file "$SECRETS/photos.client-token" --tls-ca "$SECRETS/ca.pem"
+    if grep -rF -f "$SECRETS/west.token" 10.*.9/root/etc 10.2.*/root/etc; then fail "a cluster token has left its nodes"; fi
+    if grep -raF WEST-SECRET 10.*/root/var/lib/heliofs; then fail "a node's disk has the bucket's credentials"; fi
+    rejects 'not this host' on 10.1.0.9 heliofs init node - <"$SECRETS/west-10.1.0.1.node"
+    rejects 'another seal key' on 10.1.0.1 heliofs init node - --force <"$SECRETS/east-10.2.0.1.node"
+    rejects 'not empty' on 10.1.0.9 heliofs init mount - /etc <"$SECRETS/west-photos.client"
+}
+
+has_three_voters() { [[ $(as "$1" raft status "helio://$2" --json | grep -c '"voter": true') == 3 ]]; }
+
+check_later_changes() {
+    # A node loses its disk, and comes back with a renewed certificate.
+    on 10.1.0.2 'systemctl stop heliofs-meta@node; rm -r /var/lib/heliofs /etc/heliofs'
+    heliofs cert renew "$SECRETS/10.1.0.2.pem"
+    heliofs init cluster west 10.1.0.{1,2,3} --dir "$SECRETS"
+    on 10.1.0.2 heliofs init node - <"$SECRETS/west-10.1.0.2.node"
+    cmp "$SECRETS/10.1.0.2.pem" 10.1.0.2/root/etc/heliofs/node.pem
+    await has_three_voters west 10.1.0.2
+
+    heliofs init client photos west --name guest --read-only --dir "$SECRETS"
+    rejects 'other rights' heliofs init client photos west --name guest --dir "$SECRETS"
+    as west admin delete token helio://10.1.0.1 guest
+    rejects revoked heliofs init client photos west --name guest --read-only --dir "$SECRETS"
+}
+
+check_reboots_and_promotion() {
+    on 10.1.0.9 "head -c 5M /dev/urandom | tee $WORK/shared/data >/photos/data"
+    restart 10.1.0.1
+    restart 10.2.0.9
+    as east mirror wait helio://10.2.0.1/photos "$(as west mirror token helio://10.1.0.1/photos)" --data --timeout 120s
+    on 10.2.0.9 cmp /photos/data "$WORK/shared/data"
+    as east mirror promote helio://10.2.0.1/photos --source-token-file "$SECRETS/west.token"
+    as east fsck helio://10.2.0.1/photos --level data
+}
+
+follow_the_page() {
+    SECRETS=$HOME/heliofs-secrets
+    start_object_store
+    start_machines
+    await curl --silent --cacert store/ca.pem https://s3.west.example
+    run_page
+    fingerprint >before
+    (
+        # shellcheck disable=SC2317
+        heliofs() { if [[ $1 == format ]]; then rejects 'already has a volume' command heliofs "$@"; else command heliofs "$@"; fi; }
+        run_page
+    )
+    fingerprint | diff before -
+    check_security
+    check_later_changes
+    check_reboots_and_promotion
+}
