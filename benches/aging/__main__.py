@@ -1,15 +1,11 @@
 """Runs a part of the aging benchmark in a sandbox."""
 
 import argparse
-import os
-import signal
 import sys
-import tempfile
-from pathlib import Path
 
-from comparison import sandbox
-from comparison.errors import Failure
-from fleet.__main__ import provide
+from launcher import sandbox
+from launcher.processes import Failure
+from launcher.programs import provide
 
 
 def main() -> int:
@@ -21,18 +17,11 @@ def main() -> int:
     given = parser.parse_args()
     if given.rounds < 1 or (given.requests is not None and given.requests < 1):
         parser.error("--rounds and --requests must be above 0")
-    if os.geteuid() != 0:
-        parser.error("the benchmark creates namespaces and mounts; run it as root")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    module, size = ("requests", given.requests) if given.requests else ("history", given.rounds)
     try:
-        program = provide(given.heliofs, "heliofs", "heliofs")
+        return sandbox.run_module(f"aging.{module}", provide(given.heliofs), size)
     except Failure as failure:
         parser.error(str(failure))
-    module, size = ("requests", given.requests) if given.requests else ("history", given.rounds)
-    scratch = os.environ.get("HELIOFS_SCRATCH")
-    with tempfile.TemporaryDirectory(prefix="heliofs-aging.", dir=scratch) as directory:
-        command = [sys.executable, "-m", f"aging.{module}", program, str(size)]
-        return sandbox.run(command, Path(directory))
 
 
 if __name__ == "__main__":

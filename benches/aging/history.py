@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
-from comparison.errors import Failure
-from comparison.processes import memory_mib, run
-from fleet.tasks import until
+from fleet.cluster import Cluster
+from launcher.processes import Failure, run, until
+from launcher.usage import memory_mib
 
 from . import programs
-from .site import Mount, mounted, start_cluster
+from .site import Mount, mounted
 
 MIB = 1 << 20
 SNAPSHOTS = 8
@@ -60,11 +60,11 @@ def unique_bytes(top: Path) -> int:
 class History:
     def __init__(self, program: str) -> None:
         self._program, self._random, self._rounds = program, Random(1), 0
-        self._source = start_cluster(program, "source", 7000, NODE_CONFIG)
+        self._source = Cluster(program, "source", 7000, NODE_CONFIG)
         self._url = f"helio://{self._source.address(1)}/vol"
         self._format("vol", *RETENTION)
         mirror_of = f'[mirror]\nof = "{self._url}"\n'
-        mirror = start_cluster(program, "mirror", 7100, NODE_CONFIG + mirror_of)
+        mirror = Cluster(program, "mirror", 7100, NODE_CONFIG + mirror_of)
         self._mirror = f"helio://{mirror.address(1)}/vol"
         replica = ("--storage", "file", "--bucket", Path("replica").absolute())
         mirror.servers.retry(lambda: run(program, "mirror", "bucket", self._mirror, *replica))
@@ -125,7 +125,7 @@ class History:
 
     def measure(self) -> dict[str, float]:
         self._maintain()
-        node_disk = sum(it.stat().st_blocks * 512 for it in files(self._source.directory(1)))
+        node_disk = sum(it.stat().st_blocks * 512 for it in files(self._source.data_dir(1)))
         node_memory = memory_mib(self._source.nodes[1].pid, "VmRSS")
         name = f"fresh-{self._rounds}"
         fresh = self._format(name, "--no-backup")

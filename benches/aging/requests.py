@@ -1,20 +1,17 @@
 """Counts the bucket requests of quiet volumes with default settings, and scales them to a month."""
 
-import http.client
-import json
 import sys
 import time
 from collections.abc import Callable
-from contextlib import closing
-from functools import partial
 from random import Random
 
-from comparison.errors import Failure
-from comparison.processes import run
+from fleet.cluster import Cluster
 from fleet.tasks import looping
+from launcher.processes import Failure, run
+from launcher.s3 import counters, start_memory_bucket
 
 from . import programs
-from .site import Mount, start_cluster
+from .site import Mount
 
 MINUTES_PER_MONTH = 30 * 24 * 60
 FIRST_BUCKET_PORT = 9000
@@ -22,22 +19,14 @@ FIRST_BUCKET_PORT = 9000
 WARM_UP_SECONDS = 120
 
 
-def counters(port: int) -> dict[str, int]:
-    with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
-        connection.request("GET", "/counters")
-        return dict(json.load(connection.getresponse()))
-
-
 def main(program: str, minutes: int) -> None:
-    cluster, random = start_cluster(program, "source", 7000), Random(1)
+    cluster, random = Cluster(program, "source", 7000), Random(1)
     url = f"helio://{cluster.address(1)}"
     ports = dict(zip(("idle", "log", "database"), range(FIRST_BUCKET_PORT, sys.maxsize)))
     mounts = {}
     for name, port in ports.items():
-        server = (sys.executable, "-m", "comparison.servers.bucket", port, 0, 0, 1000)
-        cluster.servers.start(name, *server)
-        cluster.servers.retry(partial(counters, port))
-        run(program, "format", url, name, "--storage", "s3", "--bucket", f"http://127.0.0.1:{port}/bench")
+        bucket = start_memory_bucket(cluster.servers, port, 0, 0, 1000)
+        run(program, "format", url, name, "--storage", "s3", "--bucket", f"{bucket}/bench")
         mounts[name] = Mount(program, f"{url}/{name}").path
     programs.create_database(mounts["database"] / "database", random)
     errors: list[str] = []

@@ -10,7 +10,7 @@ import os
 import zlib
 from pathlib import Path
 
-from .errors import Failure
+from launcher.processes import Failure
 
 MIB = 1 << 20
 NOISE = os.urandom(9 * MIB)

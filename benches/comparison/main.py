@@ -5,15 +5,17 @@ import os
 import shutil
 import signal
 import sys
-import tarfile
 import tempfile
 import time
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-from . import programs, report, resident, sandbox, trial
-from .errors import Failure
+from launcher import sandbox
+from launcher.processes import Failure
+from launcher.programs import version
+
+from . import programs, report, resident, trial
 from .results import Results, Trial
 from .settings import BUILDS, JUICEFS, LOAD, USAGE, Settings, parse
 
@@ -52,7 +54,7 @@ def compare(settings: Settings) -> None:
     results = Results(settings.conditions)
     plan = make_plan(settings, results)
     paths = {name: programs.provide(name, settings) for name in sorted({it for _, it in plan})}
-    versions = {name: programs.version(path) for name, path in paths.items() if path}
+    versions = {name: version(path) for name, path in paths.items() if path}
     failed = []
     cleanup = ExitStack()
     try:
@@ -65,8 +67,8 @@ def compare(settings: Settings) -> None:
                 check_free_space(settings.scratch)
             started = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
             if samples := run_trial(group, system, paths[system], settings):
-                version = versions.get(system, "")
-                results.trials.append(Trial(group, system, version, started, samples))
+                release = versions.get(system, "")
+                results.trials.append(Trial(group, system, release, started, samples))
             else:
                 failed.append(f"{group} on {system}")
             if settings.out:
@@ -132,10 +134,7 @@ def run_trial(
             (directory / LOAD).symlink_to(load)
         if sandbox.run(trial.command(group, system, program, settings.conditions), directory) == 0:
             return dict(json.loads((directory / trial.SAMPLES_FILE).read_text()))
-        kept = settings.cache / "failed" / f"{directory.name}.tar.gz"
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        with tarfile.open(kept, "w:gz") as archive:
-            for log in directory.glob("*.log"):
-                archive.add(log, log.name)
+        kept = sandbox.CACHE / "failed" / f"{directory.name}.tar.gz"
+        sandbox.save_logs(directory, kept)
         print(f"    logs of the failed trial: {kept}", file=sys.stderr)
         return None

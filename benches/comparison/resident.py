@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
 
-from .errors import Failure
+from launcher.processes import Failure
 
 BLOCK_PAGES = (2 << 20) // mmap.PAGESIZE
 PIPE_PAGES = 256

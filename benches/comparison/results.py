@@ -9,7 +9,8 @@ import statistics
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .errors import Failure
+from launcher.processes import Failure
+
 from .settings import BUILDS, Conditions
 
 # Raise this when a workload changes, so that older files are no longer merged.

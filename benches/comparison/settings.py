@@ -8,10 +8,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from .errors import Failure
+from launcher.processes import Failure
+from launcher.sandbox import CACHE
 
 USAGE = """\
-Usage: [SETTING=VALUE]... benches/compare [GROUP]...
+Usage: [SETTING=VALUE]... benches/run [GROUP]...
        make bench [SETTING=VALUE]... [ONLY="GROUP..."]
 
 Groups: large, dataset, tree, names, far and programs run by default.
@@ -80,8 +81,6 @@ PROGRAM_VARIABLES = {
     "streaming": "HELIOFS_LOAD",
 }
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-
 # What pip installs in the group programs. `scripts/setup bench` downloads it.
 WHEEL = "setuptools-66.1.1-py3-none-any.whl"
 # The name under which a trial of the group commits finds its load generator.
@@ -120,12 +119,10 @@ class Settings:
     out: Path | None
     saved: Path | None
     scratch: Path
-    cache: Path
-    target: Path
 
     @property
     def wheel(self) -> Path:
-        return self.cache / "tools/setuptools-wheel" / WHEEL
+        return CACHE / "tools/setuptools-wheel" / WHEEL
 
     def systems_for(self, group: str) -> list[str]:
         default = SYSTEMS if group in (*SYNTHETIC, *PROGRAMS, "commits") else BUILDS
@@ -154,7 +151,6 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
     def path(name: str) -> Path | None:
         return Path(given[name]).absolute() if name in given else None
 
-    user_cache = path("XDG_CACHE_HOME") or Path.home() / ".cache"
     settings = Settings(
         groups=choose("group", arguments, GROUPS) or list(COMPARED),
         systems=choose("system", given.get("SYSTEMS", "").split(), list(SYSTEMS)),
@@ -181,8 +177,6 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
         out=path("OUT"),
         saved=path("SAVED"),
         scratch=path("HELIOFS_SCRATCH") or path("TMPDIR") or Path("/tmp"),
-        cache=path("HELIOFS_CACHE") or user_cache / "heliofs",
-        target=REPOSITORY / given.get("CARGO_TARGET_DIR", "target"),
     )
     if settings.conditions.nodes > NODES_MAX:
         raise Failure(f"NODES must be at most {NODES_MAX}")

@@ -1,21 +1,20 @@
 """Starts each system in the current directory, mounts it, and measures workloads on it."""
 
-import http.client
 import itertools
-import json
 import os
 import subprocess
 import sys
 import time
 from collections.abc import Callable
-from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from launcher import mounts, s3
+from launcher.cluster import Cluster
+from launcher.processes import Failure, Servers, fetch, run
+from launcher.usage import cpu_seconds, memory_mib
+
 from .content import MIB, expect, verify, verify_piece, write
-from .errors import Failure
-from .processes import Servers, cpu_seconds, memory_mib, run
 from .resident import wait_for_compaction
 from .rows import ROWS
 from .settings import NODES_MAX, Conditions
@@ -36,13 +35,6 @@ FAR_PORTS = {0: META_PORT, FAR_ROUND_TRIP_MS: 24005, REGION_ROUND_TRIP_MS: 24006
 
 PASSPHRASE = "a passphrase for this benchmark"
 
-ENVIRONMENT = {
-    "HELIOFS_TOKEN": "a-secret-for-this-benchmark",
-    "ACCESS_KEY": "ak",
-    "SECRET_KEY": "sk",
-    "AWS_EC2_METADATA_DISABLED": "true",
-}
-
 
 class System:
     """A bucket and the means to measure. Each subclass adds a file system."""
@@ -61,19 +53,12 @@ class System:
 
     def start(self) -> None:
         timing = (self.conditions.get_ms, self.conditions.put_ms, self.conditions.mb_per_second)
-        self.start_module("bucket", BUCKET_PORT, *timing)
-        self.servers.retry(bucket_counters)
-
-    def start_module(self, name: str, port: int, *arguments: object) -> None:
-        module = f"{__package__}.servers.{name}"
-        self.servers.start(f"{name}-{port}", sys.executable, "-m", module, port, *arguments)
+        s3.start_memory_bucket(self.servers, BUCKET_PORT, *timing)
 
     def mount(self, *options: str) -> Path:
         """Returns a new mount of the volume, with empty caches."""
         point = Path(f"mount-{next(self.mount_numbers)}").absolute()
-        point.mkdir()
         self.mounts[point] = self.serve(point, options)
-        self.servers.retry(lambda: run("mountpoint", "-q", point))
         return point
 
     def mount_control(self, *options: str) -> Path:
@@ -81,12 +66,11 @@ class System:
         raise NotImplementedError
 
     def unmount(self, point: Path) -> None:
-        run("umount", point)
-        self.servers.wait(point.name)
+        mounts.unmount(self.servers, point)
         del self.mounts[point]
 
     def serve(self, point: Path, options: tuple[str, ...]) -> int:
-        """Starts to mount the volume, and returns the process that serves it."""
+        """Mounts the volume at a new directory, and returns the process that serves it."""
         raise NotImplementedError
 
     def set_quota(self, mount: Path, name: str) -> None:
@@ -97,7 +81,7 @@ class System:
 
     def usage(self) -> dict[str, float]:
         self.servers.check()
-        counters = bucket_counters()
+        counters = s3.counters(BUCKET_PORT)
         return {
             "cpu_seconds": cpu_seconds(set(self.mounts.values())),
             # This process, and the programs that it has waited for.
@@ -144,11 +128,12 @@ class Distributed(System):
     url: str
 
     def start(self) -> None:
-        os.environ.update(ENVIRONMENT)
         super().start()
         if self.group == "far":
             for round_trip_ms in (FAR_ROUND_TRIP_MS, REGION_ROUND_TRIP_MS):
-                self.start_module("relay", FAR_PORTS[round_trip_ms], META_PORT, round_trip_ms)
+                port = FAR_PORTS[round_trip_ms]
+                relay = (sys.executable, "-m", f"{__package__}.relay", port, META_PORT)
+                self.servers.start(f"relay-{port}", *relay, round_trip_ms)
         bucket = ["--storage", "s3", "--bucket", f"http://127.0.0.1:{BUCKET_PORT}/bench"]
         trash = ["--trash-days", str(self.conditions.trash_days)]
         encrypts = self.always_encrypts or self.conditions.encrypt
@@ -170,12 +155,18 @@ class Distributed(System):
         raise NotImplementedError
 
     def serve(self, point: Path, options: tuple[str, ...]) -> int:
-        arguments = [*self.mount_arguments(), point, "--cache-dir", f"{point}.cache", *options]
-        return self.servers.start(point.name, self.program, "mount", *arguments).pid
+        return mounts.mount(self.servers, self.program, self.mount_arguments(), point, *options).pid
 
     def pause(self) -> None:
         # This is twice the flush age of heliofs, and twice the attribute timeout of JuiceFS.
         time.sleep(2)
+
+
+class Observed(Cluster):
+    """A cluster whose nodes serve metrics."""
+
+    def start(self, node: int, *flags: object) -> None:
+        super().start(node, *flags, "--metrics", f"127.0.0.1:{METRICS_PORTS[node]}")
 
 
 class Heliofs(Distributed):
@@ -193,7 +184,9 @@ class Heliofs(Distributed):
             self.set_distance(FAR_ROUND_TRIP_MS)
             # A mount that reconnects may use this address, which must not bring it nearer.
             farthest = f"127.0.0.1:{FAR_PORTS[REGION_ROUND_TRIP_MS]}"
-            self.start_node("node", 1, META_PORT, "--init", "--advertise", farthest)
+            node_flags = self.conditions.node_flags
+            near = Cluster(self.program, "node", [META_PORT], node_flags, self.servers)
+            near.start(1, "--init", "--advertise", farthest)
         else:
             self.url = self.start_cluster("node", NODE_PORTS)
         self.servers.retry(lambda: run(self.program, "format", self.url, "vol", *flags))
@@ -208,23 +201,12 @@ class Heliofs(Distributed):
         self.url = measured
         return point
 
-    def start_cluster(self, prefix: str, ports: dict[int, int]) -> str:
-        nodes = range(1, self.conditions.nodes + 1)
-        url = "helio://" + ",".join(f"127.0.0.1:{ports[node]}" for node in nodes)
-        for node in nodes:
-            self.start_node(prefix, node, ports[node], *(["--init"] if node == 1 else []))
-        for node in nodes[1:]:
-            address = f"127.0.0.1:{ports[node]}"
-            self.servers.retry(partial(run, self.program, "raft", "add", url, node, address))
-        return url
-
-    def start_node(self, prefix: str, node: int, port: int, *flags: str) -> None:
-        name = f"{prefix}-{node}"
-        place = ("--data-dir", Path(name).absolute(), "--listen", f"127.0.0.1:{port}")
-        flags = (*flags, *self.conditions.node_flags)
-        if self.group == "flood" and port == NODE_PORTS[node]:
-            flags = (*flags, "--metrics", f"127.0.0.1:{METRICS_PORTS[node]}")
-        self.servers.start(name, self.program, "meta", "--id", node, *place, *flags)
+    def start_cluster(self, name: str, ports: dict[int, int]) -> str:
+        used = list(ports.values())[: self.conditions.nodes]
+        kind = Observed if self.group == "flood" and name == "node" else Cluster
+        cluster = kind(self.program, name, used, self.conditions.node_flags, self.servers)
+        cluster.form()
+        return cluster.url
 
     def mount_arguments(self) -> list[str]:
         return [*self.conditions.mount_flags, self.url, "vol"]
@@ -259,10 +241,8 @@ class Etcd(System):
 
     def leader(self) -> str:
         for port in (NODE_PORTS[node] for node in self.nodes):
-            with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
-                connection.request("GET", "/metrics")
-                if b"\netcd_server_is_leader 1\n" in connection.getresponse().read():
-                    return f"http://127.0.0.1:{port}"
+            if "\netcd_server_is_leader 1\n" in fetch(port, "/metrics"):
+                return f"http://127.0.0.1:{port}"
         raise Failure("etcd has no leader")
 
 
@@ -326,8 +306,10 @@ class Null(System):
 
     def serve(self, point: Path, options: tuple[str, ...]) -> int:
         assert self.server.stdin
+        point.mkdir()
         self.server.stdin.write(bytes(point) + b"\n")
         self.server.stdin.flush()
+        mounts.wait_until_mounted(self.servers, point)
         return self.server.pid
 
     def mount(self, *options: str) -> Path:
@@ -410,9 +392,3 @@ BY_NAME: dict[str, type[System]] = {
     "streaming": Streaming,
     "local": Local,
 }
-
-
-def bucket_counters() -> dict[str, int]:
-    with closing(http.client.HTTPConnection("127.0.0.1", BUCKET_PORT)) as connection:
-        connection.request("GET", "/counters")
-        return dict(json.load(connection.getresponse()))

@@ -6,8 +6,9 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from launcher.processes import Failure
+
 from . import systems
-from .errors import Failure
 from .settings import Conditions
 from .workloads import (
     commits,

@@ -8,15 +8,14 @@ import resource
 import shutil
 import signal
 import sys
-import tarfile
 import tempfile
 import time
 from pathlib import Path
 
-from comparison import programs, sandbox
-from comparison.errors import Failure
 from comparison.results import machine
-from comparison.settings import REPOSITORY
+from launcher import sandbox
+from launcher.processes import Failure
+from launcher.programs import TARGET, provide, version
 
 from . import report
 from .rows import ROWS
@@ -25,7 +24,6 @@ from .settings import LOAD, Settings
 DISK_BYTES_PER_FILE = 1000
 # The leader has two connections for each client, and more while they reconnect.
 DESCRIPTORS = 4096
-TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 
 
 def load_setting(text: str) -> tuple[str, float]:
@@ -68,14 +66,6 @@ def parse() -> argparse.Namespace:
     return given
 
 
-def provide(given: str | None, package: str, program: str) -> str:
-    if not given:
-        return str(programs.build(package, program, TARGET))
-    if found := shutil.which(given):
-        return os.path.abspath(found)
-    raise Failure(f"{given} is not an executable program")
-
-
 def benchmark(given: argparse.Namespace) -> None:
     if os.geteuid() != 0:
         raise Failure("the benchmark creates namespaces and mounts; run it as root")
@@ -108,7 +98,7 @@ def benchmark(given: argparse.Namespace) -> None:
             node_config,
         )
     )
-    setup = {"machine": machine(), "version": programs.version(Path(heliofs)), **settings}
+    setup = {"machine": machine(), "version": version(Path(heliofs)), **settings}
     given.out.parent.mkdir(parents=True, exist_ok=True)
     began = time.monotonic()
     with (
@@ -129,9 +119,7 @@ def benchmark(given: argparse.Namespace) -> None:
             print(report.render(results, ROWS))
             logs = given.out.with_suffix(".logs.tar.gz")
             if failed := [row for row, result in results.items() if result.verdict != "met"]:
-                with tarfile.open(logs, "w:gz", compresslevel=1) as archive:
-                    for log in directory.glob("*.log"):
-                        archive.add(log, log.name)
+                sandbox.save_logs(directory, logs)
     if failed:
         raise Failure(f"these rows did not meet their target: {' '.join(failed)}; see {logs}")
 

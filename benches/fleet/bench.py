@@ -3,7 +3,6 @@
 import fcntl
 import itertools
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -12,8 +11,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from comparison.errors import Failure
-from comparison.processes import Servers, memory_mib, run
+from launcher import mounts
+from launcher.processes import Failure, Servers, run
+from launcher.usage import memory_mib
 
 from . import image
 from .clients import Client, Host
@@ -22,7 +22,7 @@ from .dataset import SEED_DATA, SEED_FILE, Dataset
 from .meter import Cost, metered
 from .progress import phase
 from .settings import Settings
-from .tasks import each, until
+from .tasks import each
 
 CLIENTS_PER_HOST = 250
 # A kept node must find itself at the same address.
@@ -72,14 +72,14 @@ class Bench:
     def small(self) -> Site:
         """Three nodes that end with the row. Only one row may use them."""
         site = self.site("small", self.settings.scaled(100_000))
-        self.cleanup.callback(site.cluster.stop)
+        self.cleanup.callback(site.cluster.close)
         site.cluster.add_followers()
         return site
 
     def single(self) -> Site:
         """One node that ends with the row. Only one row may use it."""
         site = self.site("single", self.settings.scaled(1_000_000))
-        self.cleanup.callback(site.cluster.stop)
+        self.cleanup.callback(site.cluster.close)
         return site
 
     def loaded(self) -> Site:
@@ -100,6 +100,9 @@ class Bench:
         site.cluster.recover()
         return site
 
+    def start_cluster(self, name: str, port: int) -> Cluster:
+        return Cluster(self.settings.heliofs, name, port, self.settings.node_config)
+
     def site(self, name: str, files: int) -> Site:
         dataset, bucket, keep = Dataset(files), make_bucket(name), self.settings.keep
         kept = Path(keep, f"{name}-{dataset.files}")
@@ -114,7 +117,7 @@ class Bench:
             if keep:
                 image.save(Path(name), kept)
         cost, peak_mib = json.loads(Path(name, "load.json").read_text())
-        cluster = Cluster(self.settings, name, SITE_PORTS[name])
+        cluster = self.start_cluster(name, SITE_PORTS[name])
         return Site(cluster, dataset, Cost(**cost), peak_mib)
 
     def generate(self, name: str, dataset: Dataset, bucket: Path) -> None:
@@ -125,36 +128,32 @@ class Bench:
             with self.mounted(cluster) as mount:
                 (mount.point / SEED_FILE).write_bytes(SEED_DATA)
             cluster.command("dump", cluster.volume, seed)
-        cluster = Cluster(self.settings, name, SITE_PORTS[name])
+        cluster = self.start_cluster(name, SITE_PORTS[name])
         try:
             with metered(Cost("Load and index a file", dataset.files), cluster) as cost:
                 load(cluster, dataset, seed)
             peak_mib = memory_mib(cluster.nodes[1].pid, "VmHWM")
         finally:
-            cluster.stop()
+            cluster.close()
         Path(name, "load.json").write_text(json.dumps([asdict(cost), peak_mib]))
 
     @contextmanager
     def formatted(self, name: str, bucket: Path) -> Iterator[Cluster]:
-        cluster = Cluster(self.settings, name, next(self.ports))
+        cluster = self.start_cluster(name, next(self.ports))
         try:
             storage = ("--storage", "file", "--bucket", bucket)
             cluster.command("format", cluster.volume, *storage, "--no-backup")
             yield cluster
             cluster.servers.check()
         finally:
-            cluster.stop()
+            cluster.close()
 
     @contextmanager
     def mounted(self, cluster: Cluster, *flags: str) -> Iterator[Mount]:
         point = Path(f"mount-{next(self.numbers)}").absolute()
-        point.mkdir()
-        flags = ("--no-keeper", "--cache-size", "0", "--cache-dir", f"{point}.cache", *flags)
-        server = Servers()
-        process = server.start(point.name, cluster.program, "mount", cluster.volume, point, *flags)
+        flags = ("--no-keeper", "--cache-size", "0", *flags)
+        process = mounts.mount(Servers(), cluster.program, [cluster.volume], point, *flags)
         with running(process, self.client_pids):
-            until(lambda: process.poll() is not None or os.path.ismount(point), "a mount", 60)
-            server.check()
             try:
                 yield Mount(point, process.pid)
             finally:
@@ -166,10 +165,10 @@ class Bench:
 
     def mount_clients(self, cluster: Cluster, count: int) -> list[Client]:
         phase(f"Start mounts: {count}")
-        mounts = [self.mount(cluster) for _ in range(count)]
+        started = [self.mount(cluster) for _ in range(count)]
         host = Host(f"mounts-{next(self.numbers)}", sys.executable, "-m", "fleet.mounted")
         self.cleanup.enter_context(running(host.process, self.driver_pids))
-        for mount in mounts:
+        for mount in started:
             Client(host, mount.pid).call("connect", str(mount.point))
         return list(host.clients)
 
@@ -186,8 +185,8 @@ class Bench:
         return list(clients)
 
     def fleet(self, cluster: Cluster, *options: str) -> list[Client]:
-        mounts = self.mount_clients(cluster, self.settings.mounts)
-        return mounts + self.library_clients(cluster, self.settings.clients, *options)
+        clients = self.mount_clients(cluster, self.settings.mounts)
+        return clients + self.library_clients(cluster, self.settings.clients, *options)
 
     @contextmanager
     def measure(

@@ -8,7 +8,7 @@ import zlib
 from typing import Any
 
 from comparison.content import expect
-from comparison.errors import Failure
+from launcher.processes import Failure
 
 # Three session timeouts, because the lock of a dead client takes one.
 RESPONSE_SECONDS_MAX = 90

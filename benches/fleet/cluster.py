@@ -1,38 +1,19 @@
-"""Starts, observes and kills the metadata nodes of one cluster."""
+"""A cluster that is observed through its metrics, so that polling starts no process."""
 
 import ctypes
-import http.client
-import json
-import subprocess
 import time
-from collections import defaultdict
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from comparison.errors import Failure
-from comparison.processes import Servers, run
-
-from .settings import Settings
-from .tasks import until
+from launcher import cluster
+from launcher.processes import Failure, until
+from launcher.usage import scrape
 
 NODES = (1, 2, 3)
 # A node that uses less than this has no background work.
 IDLE_CORES = 0.06
 LIBC = ctypes.CDLL(None)
-
-
-def scrape(port: int) -> dict[str, float]:
-    """The metrics at a port, each summed over its labels."""
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-        connection.request("GET", "/metrics")
-        lines = connection.getresponse().read().decode().splitlines()
-    sums: dict[str, float] = defaultdict(float)
-    for line in lines:
-        if line.startswith("heliofs_"):
-            name, _, value = line.rpartition(" ")
-            sums[name.partition("{")[0]] += float(value)
-    return dict(sums)
 
 
 def cpu_clock(pid: int) -> float:
@@ -43,51 +24,33 @@ def cpu_clock(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
-class Cluster:
-    def __init__(self, settings: Settings, name: str, port: int) -> None:
+class Cluster(cluster.Cluster):
+    def __init__(self, program: str, name: str, port: int, node_config: str = "") -> None:
         """Starts the first node. Node N listens on `port` + N."""
-        self.program, self.name, self.port = settings.heliofs, name, port
-        self.config = Path(f"{name}.toml").absolute()
-        self.config.write_text(settings.node_config)
-        self.url = "helio://" + ",".join(map(self.address, NODES))
-        self.volume = f"{self.url}/vol"
-        self.servers = Servers()
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        config = Path(f"{name}.toml").absolute()
+        config.write_text(node_config)
+        # A scrub would add its CPU time to whichever row runs when it is due.
+        flags = ("--scrub-interval", "0s", "--config", config)
+        super().__init__(program, name, (port + node for node in NODES), flags)
         self.cpu_of_killed = 0.0
         self.has_followers = False
         self.start(1, "--init")
         self.leader()
 
-    def address(self, node: int) -> str:
-        return f"127.0.0.1:{self.port + node}"
-
     def metrics_port(self, node: int) -> int:
-        return self.port + 10 + node
+        return self.ports[node] + 10
 
-    def directory(self, node: int) -> Path:
+    def data_dir(self, node: int) -> Path:
         return Path(self.name, f"{self.name}-{node}").absolute()
 
-    def start(self, node: int, *flags: str) -> None:
-        directory = self.directory(node)
-        place = ("--id", node, "--data-dir", directory, "--listen", self.address(node))
-        metrics = ("--metrics", f"127.0.0.1:{self.metrics_port(node)}")
-        flags = ("--config", str(self.config), *flags)
-        # A scrub would add its CPU time to whichever row runs when it is due.
-        command = (self.program, "meta", *place, *metrics, "--scrub-interval", "0s", *flags)
-        self.nodes[node] = self.servers.start(directory.name, *command)
+    def start(self, node: int, *flags: object) -> None:
+        super().start(node, *flags, "--metrics", f"127.0.0.1:{self.metrics_port(node)}")
         self.servers.retry(lambda: scrape(self.metrics_port(node)))
 
     def kill(self, node: int) -> None:
-        process = self.nodes.pop(node)
-        del self.servers.running[self.directory(node).name]
-        if process.poll() is None:
-            self.cpu_of_killed += cpu_clock(process.pid)
-        process.kill()
-        process.wait()
-
-    def stop(self) -> None:
-        for node in list(self.nodes):
-            self.kill(node)
+        if self.nodes[node].poll() is None:
+            self.cpu_of_killed += cpu_clock(self.nodes[node].pid)
+        super().kill(node)
 
     def add_followers(self) -> None:
         for node in NODES[1:]:
@@ -115,9 +78,6 @@ class Cluster:
             self.add_followers()
         until(lambda: self.metric(self.leader(), "sessions_count") == 0, "sessions to end", 120)
 
-    def command(self, *words: object) -> Any:
-        return json.loads(run(self.program, *words, "--json"))
-
     def used(self, resource: str) -> int:
         """The volume's `bytes` or `inodes`."""
         (volume,) = self.command("status", self.volume)["volumes"]
@@ -138,6 +98,7 @@ class Cluster:
         return until(find, "a leader", 60)
 
     def transfer(self) -> None:
+        """Tries only once, so that the row reports a failure."""
         self.command("raft", "transfer", self.url, self.leader() % len(NODES) + 1)
 
     def cpu(self) -> float:
@@ -155,7 +116,7 @@ class Cluster:
 
     def state_bytes(self, node: int) -> int:
         total = 0
-        for table in self.directory(node).glob("state-*/*.sst"):
+        for table in self.data_dir(node).glob("state-*/*.sst"):
             with suppress(FileNotFoundError):  # RocksDB has just compacted it.
                 total += table.stat().st_size
         return total

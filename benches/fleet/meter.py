@@ -10,8 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from comparison.errors import Failure
-from comparison.processes import run
+from launcher.processes import Failure, capture
 
 from .cluster import Cluster, cpu_clock
 from .tasks import looping
@@ -50,7 +49,7 @@ class Cost:
 def received(address: str, pids: Sequence[int]) -> dict[str, int]:
     """The payload bytes that each connection of these processes has received from an address."""
     found = {}
-    for line in run("ss", "-tinpHO", "state", "established", "dst", address).decode().splitlines():
+    for line in capture("ss", "-tinpHO", "state", "established", "dst", address).decode().splitlines():
         if any(int(pid) in pids for pid in re.findall(r"pid=(\d+)", line)):
             found[line.split()[2]] = sum(map(int, re.findall(r"bytes_received:(\d+)", line)))
     return found

@@ -1,4 +1,4 @@
-"""Runs work in threads, and waits for conditions."""
+"""Runs work in threads."""
 
 import threading
 import time
@@ -7,18 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import TypeVar
 
-from comparison.errors import Failure
-
 T = TypeVar("T")
-
-
-def until(condition: Callable[[], T | None], what: str, seconds: float, every: float = 0.05) -> T:
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        if time.monotonic() > deadline:
-            raise Failure(f"waited for {what} for more than {seconds:.0f} s")
-        time.sleep(every)
-    return found
 
 
 def each(work: Callable[[T], object], items: Iterable[T], at_once: int = 100_000) -> None:

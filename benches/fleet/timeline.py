@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from comparison.errors import Failure
+from launcher.processes import Failure
 
 
 class Timeline:

@@ -1,7 +1,6 @@
 """Runs the rows inside the sandbox, and writes each result to a file."""
 
 import json
-import os
 import resource
 import signal
 import sys
@@ -9,8 +8,7 @@ import time
 import traceback
 from pathlib import Path
 
-from comparison.errors import Failure
-from comparison.systems import ENVIRONMENT
+from launcher.processes import Failure
 
 from .bench import Bench
 from .progress import phase
@@ -46,7 +44,6 @@ def run_row(name: str, bench: Bench) -> Result:
 
 
 def main() -> None:
-    os.environ.update(ENVIRONMENT)
     _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     signal.signal(signal.SIGALRM, give_up)

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
-from differential.cluster import PATIENCE, Cluster, ClusterError, run, wait_for
+from differential.cluster import Cluster
+from launcher.processes import PATIENCE, Failure, run, wait_for
 
 # A shorter timeout would end sessions during an election.
 SESSION_TIMEOUT = "6s"
@@ -33,7 +34,7 @@ class Operator:
                 return {it["session"]: it["mount_point"] for it in status["mounts"]}
         except (json.JSONDecodeError, KeyError):
             pass
-        raise ClusterError(f"`heliofs status` lists no sessions: {done.stderr.strip()}")
+        raise Failure(f"`heliofs status` lists no sessions: {done.stderr.strip()}")
 
     def _sessions_of(self, host: str) -> list[str]:
         point = os.path.abspath(self._cluster.mounts[host].path)

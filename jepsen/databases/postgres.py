@@ -8,7 +8,7 @@ import threading
 from contextlib import closing, suppress
 from pathlib import Path
 
-from differential.cluster import PATIENCE, ClusterError, run, start, wait_for
+from launcher.processes import PATIENCE, Failure, run, start, wait_for
 
 from .clients import SCHEMA, Client, Failed, History, Period
 from .pgwire import PostgresConnection
@@ -73,7 +73,7 @@ class Service:
                 with closing(connect(patience)) as connection:
                     return bool(connection.execute("select 1"))
             except Failed as error:
-                raise ClusterError(f"{error}; see postgres.log") from error
+                raise Failure(f"{error}; see postgres.log") from error
 
         wait_for("PostgreSQL to start", responds, patience=patience)
 
@@ -112,7 +112,7 @@ class Postgres:
 
     def stop(self) -> None:
         # A server that is asked to stop during its crash recovery may never do so.
-        with suppress(ClusterError):
+        with suppress(Failure):
             self._service.await_ready(self._patience)
         self._service.stop(self._patience)
 

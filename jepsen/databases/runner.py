@@ -7,8 +7,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from threading import Thread
 
-from differential.cluster import Cluster, ClusterError, mount_directly, run, wait_for
+from differential.cluster import Cluster, mount_directly
 from differential.runner import say
+from launcher.processes import Failure, run, wait_for
 
 from .clients import Client, Damaged, Failed, clock
 from .faults import SESSION_TIMEOUT, Operator
@@ -22,7 +23,7 @@ COMMITS_AS_PROGRESS = 3
 # A keeper gives up after five crashes within a minute.
 CRASHES_PER_MINUTE = 3
 FRESH_HOST = "fresh"
-ERRORS = (ClusterError, Failed, Damaged, subprocess.TimeoutExpired)
+ERRORS = (Failure, Failed, Damaged, subprocess.TimeoutExpired)
 
 Database = Postgres | Sqlite
 
@@ -192,7 +193,7 @@ class Runner:
             meanwhile()
             if late := [it for it in clients if not done(it)]:
                 lines = (f"\n  {it}, whose last error is {it.tally.last_error}" for it in late)
-                raise ClusterError("".join(lines))
+                raise Failure("".join(lines))
             return True
 
         wait_for(what, all_done, patience=self._settings.patience)

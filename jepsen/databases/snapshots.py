@@ -8,9 +8,10 @@ import os
 import time
 from threading import Thread
 
-from differential.cluster import Cluster, mount_directly, run, wait_for
+from differential.cluster import Cluster, mount_directly
 from differential.pods import call, encode, publish
 from differential.runner import say
+from launcher.processes import run, wait_for
 
 from .clients import Period, clock
 from .postgres import Postgres

@@ -12,7 +12,8 @@ import sys
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from .cluster import ClusterError
+from launcher.processes import Failure
+
 from .lab import run_in_lab
 from .runner import FAULTS, MOUNT_FAULTS, Runner, Settings, say
 from .scenes import SCENES
@@ -85,7 +86,7 @@ def run_inside(options: argparse.Namespace) -> int:
     )
     try:
         runner = Runner(settings)
-    except ClusterError as error:
+    except Failure as error:
         say(f"NO VERDICT: {error}")
         return 2
     return 0 if runner.run() else 1

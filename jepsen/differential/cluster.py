@@ -12,57 +12,22 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import TypeVar
 
-NODES = {node: f"127.0.0.1:700{node}" for node in (1, 2, 3)}
+from launcher import cluster
+from launcher.processes import Failure, run, start, wait_for
+
+PORTS = (7001, 7002, 7003)
+# An emulated machine would miss the default deadlines.
+TIMERS = ("--heartbeat", "300ms", "--election-min", "1s", "--election-max", "2s")
 # This mount has its own PID namespace, like a pod, so all of its callers have PID 0.
 CONTAINED = "b"
 OWN_MOUNTS = "/proc/self/ns/mnt"
-PATIENCE = 240
 # In seconds. A silent mount loses its delegations after 10, and its session and locks after 30.
 SILENCE = 11
 # All processes share loopback, so the packet filter recognizes a mount by its group.
 GROUPS = {"a": 7101, "b": 7102, "c": 7103}
 # The manual tells the operator to try again after these.
 BUSY = ("waiting for a file lock", "did not finish in time")
-
-T = TypeVar("T")
-
-
-class ClusterError(Exception):
-    """A command has failed, or the cluster has not reached a state."""
-
-
-def run(*command: str) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
-    if done.returncode:
-        raise ClusterError(f"`{' '.join(command)}` failed: {done.stderr.strip()}")
-    return done.stdout
-
-
-def wait_for(
-    what: str,
-    attempt: Callable[[], T | None],
-    despite: Sequence[str] = ("",),
-    patience: int = PATIENCE,
-) -> T:
-    """Repeats `attempt` while it returns nothing, or fails with one of the texts in `despite`."""
-    deadline, reason = time.monotonic() + patience, ""
-    while time.monotonic() < deadline:
-        try:
-            if result := attempt():
-                return result
-        except ClusterError as error:
-            if not any(it in str(error) for it in despite):
-                raise
-            reason = f": {error}"
-        time.sleep(0.2)
-    raise ClusterError(f"waited {patience} s for {what}{reason}")
-
-
-def start(name: str, *command: str) -> "subprocess.Popen[bytes]":
-    with open(f"{name}.log", "ab") as log:
-        return subprocess.Popen(command, stdout=log, stderr=log)
 
 
 def revocations() -> list[float]:
@@ -101,7 +66,7 @@ class Mount:
 
         def registered() -> int | None:
             if self._process.poll() is not None:
-                raise ClusterError(f"mount {self._host} has exited; see {self._host}.log")
+                raise Failure(f"mount {self._host} has exited; see {self._host}.log")
             notes = Path(f"/proc/{self._process.pid}/root/run/heliofs")
             for file in (*notes.glob("*.json"), *notes.glob("*.subdir")):
                 try:
@@ -156,7 +121,7 @@ class Mount:
         counted = run("nft", "list table inet cut")
         run("nft", "delete table inet cut")
         if "packets 0 " in counted:
-            raise ClusterError(f"the partition of mount {self._host} dropped nothing")
+            raise Failure(f"the partition of mount {self._host} dropped nothing")
 
     def kill(self) -> None:
         """Kills the keeper, and thereby the worker. The mount must not be in a container."""
@@ -186,7 +151,7 @@ def mount_directly(
 Attach = Callable[[str, str, str, Sequence[str]], Mount]
 
 
-class Cluster:
+class Cluster(cluster.Cluster):
     def __init__(
         self,
         program: str,
@@ -197,12 +162,8 @@ class Cluster:
         attach: Attach,
         node_flags: Sequence[str] = (),
     ) -> None:
-        self._program, self._node_flags = program, node_flags
-        self._nodes = {node: self._start(node) for node in range(1, nodes + 1)}
-        self.url = f"helio://{','.join(NODES[it] for it in self._nodes)}"
-        self._leader()
-        for node in range(2, nodes + 1):
-            self._insist("raft", "add", f"helio://{NODES[1]}", str(node), NODES[node])
+        super().__init__(program, "node", PORTS[:nodes], [*TIMERS, *node_flags])
+        self.form()
         flags = ["--storage", "file", "--bucket", os.path.abspath("bucket")]
         if encrypt:
             os.environ["HELIOFS_PASSPHRASE"] = "a passphrase for tests"
@@ -214,41 +175,20 @@ class Cluster:
             mount.worker()
 
     def _mount(self, host: str) -> Mount:
-        return self._attach(self._program, self.url, host, self._mount_flags)
+        return self._attach(self.program, self.url, host, self._mount_flags)
 
     def add_mount(self, host: str) -> Mount:
         self.mounts[host] = self._mount(host)
         self.mounts[host].worker()
         return self.mounts[host]
 
-    def _start(self, node: int) -> "subprocess.Popen[bytes]":
-        flags = ["--id", str(node), "--data-dir", f"node{node}", "--listen", NODES[node]]
-        # An emulated machine would miss the default deadlines.
-        flags += ["--heartbeat", "300ms", "--election-min", "1s", "--election-max", "2s"]
-        flags += self._node_flags
-        return start(f"node{node}", self._program, "meta", *flags, *["--init"] * (node == 1))
-
-    def _insist(self, *arguments: str) -> str:
-        return wait_for("the cluster", lambda: run(self._program, *arguments, "--json"))
-
-    def _leader(self) -> int:
-        def named() -> int | None:
-            leader: int | None = json.loads(self._insist("raft", "status", self.url))["leader"]
-            return leader
-
-        return wait_for("a leader", named)
-
-    def transfer(self) -> None:
-        self._insist("raft", "transfer", self.url, str(self._leader() % len(NODES) + 1))
-
     def kill_mount(self, host: str) -> None:
         self.mounts[host].kill()
         self.add_mount(host)
 
     def kill_leader(self) -> None:
-        node = self._leader()
-        self._nodes[node].kill()
-        self._nodes[node].wait()
-        wait_for("another leader", lambda: self._leader() != node)
-        self._nodes[node] = self._start(node)
-        self._insist("raft", "status", f"helio://{NODES[node]}")
+        node = self.leader()
+        self.kill(node)
+        wait_for("another leader", lambda: self.leader() != node)
+        self.start(node, *["--init"] * (node == 1))
+        self.status(node)

@@ -9,7 +9,9 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from .cluster import ClusterError, Mount, contained, run, start, wait_for
+from launcher.processes import Failure, run, start, wait_for
+
+from .cluster import Mount, contained
 
 CHART = Path(__file__).resolve().parents[2] / "packaging/helm/heliofs"
 MULTI_NODE_MULTI_WRITER = 5
@@ -41,7 +43,7 @@ def call(socket: str, method: str, request: bytes) -> None:
     def attempt() -> bool:
         done = subprocess.run(command, input=frame, capture_output=True, check=False)
         if b"grpc-status: 0" not in done.stdout:
-            raise ClusterError(f"{method} failed: {done.stdout + done.stderr!r}")
+            raise Failure(f"{method} failed: {done.stdout + done.stderr!r}")
         return True
 
     wait_for(method, attempt, despite=("curl: (7)", "grpc-status: 14"))

@@ -12,16 +12,11 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+from launcher.processes import Failure
+
 from .calls import Event, Fault
 from .checker import recovered_late, violation
-from .cluster import (
-    CONTAINED,
-    Attach,
-    Cluster,
-    ClusterError,
-    mount_directly,
-    revocations,
-)
+from .cluster import CONTAINED, Attach, Cluster, mount_directly, revocations
 from .pods import publish
 from .program import Hung
 from .report import difference, timeline
@@ -93,7 +88,7 @@ class Runner:
             jobs = [pool.submit(self._scene, scene) for scene in self._teams]
             try:
                 self._disturb()
-            except ClusterError as error:
+            except Failure as error:
                 say(f"FAILED: {error}")
                 survived = False
             finally:

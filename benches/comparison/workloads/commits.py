@@ -5,7 +5,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from ..processes import run as run_program
+from launcher.processes import capture
+
 from ..settings import LOAD
 from ..systems import Etcd, Heliofs, System
 from .steps import record_latency, timed
@@ -63,5 +64,5 @@ def repeat(system: System, label: str, call: Callable[[], object]) -> None:
 
 
 def generate(system: System, label: str, *command: str) -> None:
-    printed = json.loads(run_program(Path(LOAD).absolute(), *command))
+    printed = json.loads(capture(Path(LOAD).absolute(), *command))
     record_latency(system, label, printed["latencies"], printed["seconds"])

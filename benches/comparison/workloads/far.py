@@ -4,7 +4,8 @@ import os
 import stat
 from pathlib import Path
 
-from .. import processes
+from launcher.processes import capture
+
 from ..content import expect, write
 from ..systems import REGION_ROUND_TRIP_MS, Distributed, System
 from .steps import parallel, sync_directory
@@ -34,7 +35,7 @@ def read_twice(system: System) -> None:
             write(writer / name, SIZE, sync=name == names[-1])
 
     def grep() -> bytes:
-        return processes.run("sh", "-c", 'grep -rc a "$0"/d?', reader)
+        return capture("sh", "-c", 'grep -rc a "$0"/d?', reader)
 
     parallel(DIRECTORIES, fill, range(DIRECTORIES))
     for state in ("cold", "warm"):
@@ -65,11 +66,11 @@ def work_across_regions(system: Distributed) -> None:
         return names
 
     def grep(top: str, count: int) -> None:
-        output = processes.run("grep", "-rc", "a", distant / top)
+        output = capture("grep", "-rc", "a", distant / top)
         expect("the number of files that grep read", output.count(b"\n"), count)
 
     def change(command: str, tree: Path) -> None:
-        processes.run(*command.split(), tree)
+        capture(*command.split(), tree)
         sync_directory(tree.parent)
 
     searched = write_tree("searched", 100)

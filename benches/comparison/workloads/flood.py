@@ -1,17 +1,15 @@
 """The group `flood`: metadata latency and node memory while a mount syncs small files nonstop."""
 
-import http.client
 import itertools
 import multiprocessing
-import re
 import time
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+from launcher.usage import memory_mib, scrape
+
 from ..content import MIB, write
-from ..processes import memory_mib
 from ..systems import METRICS_PORTS, System
 from .steps import parallel, record_latency, timed
 
@@ -84,14 +82,8 @@ def long_flood(system: System, writer: Path, other: Path) -> None:
 
 def inline_bytes(system: System) -> float:
     """Sums all nodes, because each counts only while it leads. Older builds have no such metric."""
-    total = 0.0
-    for node in range(1, system.conditions.nodes + 1):
-        with closing(http.client.HTTPConnection("127.0.0.1", METRICS_PORTS[node])) as connection:
-            connection.request("GET", "/metrics")
-            metrics = connection.getresponse().read().decode()
-        values = re.findall(r"\nheliofs_meta_inline_spent_bytes_total\S* (\S+)", metrics)
-        total += sum(map(float, values))
-    return total
+    ports = list(METRICS_PORTS.values())[: system.conditions.nodes]
+    return sum(scrape(it).get("heliofs_meta_inline_spent_bytes_total", 0) for it in ports)
 
 
 def verify_sample(system: System, directory: Path, size: int) -> None:

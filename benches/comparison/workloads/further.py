@@ -10,7 +10,8 @@ import os
 import random
 from pathlib import Path
 
-from .. import processes
+from launcher.processes import capture
+
 from ..content import expect
 from ..systems import System
 from .programs import hosts
@@ -65,7 +66,7 @@ def run(system: System) -> None:
     expect_files(results / "mail/tmp", {})
     expect_files(results / "root/opt", files)
     database = results / "root/var/lib/dpkg"
-    status = processes.run("dpkg-query", "--admindir", database, "-Wf", "${Status}", "sample")
+    status = capture("dpkg-query", "--admindir", database, "-Wf", "${Status}", "sample")
     expect("the status of the package", status, b"install ok installed")
     expect_files(results / "tree", patched)
     logs = files_in(results / "logs")
@@ -90,4 +91,4 @@ def prepare(inputs: Path, files: dict[str, bytes], patched: dict[str, bytes]) ->
     for name, data in contents.items():
         (inputs / name).parent.mkdir(parents=True, exist_ok=True)
         (inputs / name).write_bytes(data)
-    processes.run("dpkg-deb", "-Zgzip", "--build", inputs / "package", inputs / "sample.deb")
+    capture("dpkg-deb", "-Zgzip", "--build", inputs / "package", inputs / "sample.deb")

@@ -1,7 +1,8 @@
 """The group `memory`: the peak resident memory of a mount with 64 parallel readers."""
 
+from launcher.usage import memory_mib
+
 from ..content import MIB, read, write
-from ..processes import memory_mib
 from ..systems import System
 from .steps import parallel
 

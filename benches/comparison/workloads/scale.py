@@ -1,6 +1,7 @@
 """The group `scale`: the same workloads at one and at ten times the file size and file count."""
 
-from .. import processes
+from launcher.processes import capture
+
 from ..content import MIB, expect, read, write
 from ..settings import Conditions
 from ..systems import System
@@ -40,7 +41,7 @@ def run_at(system: System, factor: int) -> None:
     (writer / directory).mkdir()
     system.measure(label["create"], lambda: create_files(writer / directory, "f", count))
     listing = system.measure(
-        label["find"], lambda: processes.run("find", reader / directory, "-ls")
+        label["find"], lambda: capture("find", reader / directory, "-ls")
     )
     expect("the number of lines that find printed", listing.count(b"\n"), count + 1)
     system.measure(label["remove"], lambda: remove_tree(writer / directory, writer))

@@ -7,8 +7,9 @@ from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 from xml.etree import ElementTree
 
+from launcher.processes import capture
+
 from ..content import MIB, expect
-from ..processes import run as execute
 from ..systems import BUCKET_PORT, System
 
 # These rows of 300 random bytes fill 4 MiB.
@@ -20,7 +21,7 @@ KINDS = ("segments_mib", "log_mib", "checkpoints_mib")
 
 def run(system: System) -> None:
     fill = f"insert into t select randomblob(300) from generate_series(1, {ROWS})"
-    execute("sqlite3", "space.db", f"create table t(x); {fill}")
+    capture("sqlite3", "space.db", f"create table t(x); {fill}")
     choose = random.Random(1)
     with Path("updates.sql").open("w") as script:
         for _ in range(TRANSACTIONS):
@@ -32,7 +33,7 @@ def run(system: System) -> None:
 
     mount = system.mount()
     label = f"SQLite, {TRANSACTIONS} transactions in 4 MiB"
-    system.measure(label, lambda: execute("sqlite3", mount / "space.db", ".read updates.sql"))
+    system.measure(label, lambda: capture("sqlite3", mount / "space.db", ".read updates.sql"))
     after = stored_after_unmount(system, mount)
     added = {kind: (after[kind] - before[kind]) / MIB for kind in KINDS}
     system.samples[label].update(added, total_mib=sum(added.values()))
@@ -40,7 +41,7 @@ def run(system: System) -> None:
     mount = system.mount()
     journals = (it.stat().st_size for it in (mount / ".trash").rglob("*") if it.is_file())
     system.samples[label]["trash_mib"] = sum(journals) / MIB
-    state = execute("sqlite3", mount / "space.db", "pragma integrity_check")
+    state = capture("sqlite3", mount / "space.db", "pragma integrity_check")
     expect("the integrity check", state, b"ok\n")
 
 

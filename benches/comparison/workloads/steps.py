@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from ..errors import Failure
+from launcher.processes import Failure
+
 from ..systems import System
 
 T = TypeVar("T")

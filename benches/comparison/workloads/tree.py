@@ -6,7 +6,8 @@ import shutil
 import sysconfig
 from pathlib import Path
 
-from .. import processes
+from launcher.processes import capture
+
 from ..content import expect
 from ..systems import System
 from .steps import parallel
@@ -23,7 +24,7 @@ def run(system: System) -> None:
     system.pause()
 
     def shell(script: str) -> bytes:
-        return processes.run("sh", "-ec", script)
+        return capture("sh", "-ec", script)
 
     def look_for_missing_names() -> list[bool]:
         return [os.path.exists(f"{reader}/json/no{number % 100}.py") for number in range(10000)]

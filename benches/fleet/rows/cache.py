@@ -5,10 +5,10 @@ import time
 
 from comparison import content
 from comparison.content import MIB, expect
-from comparison.errors import Failure
+from launcher.processes import Failure
+from launcher.usage import scrape
 
 from ..bench import Bench
-from ..cluster import scrape
 from ..dataset import FILES_PER_DIRECTORY, directory_name
 from ..progress import phase
 from ..report import Result

@@ -1,11 +1,9 @@
 """An empty node joins the large cluster, and is killed while it receives the Raft snapshot."""
 
-from comparison.errors import Failure
-from comparison.processes import Servers
+from launcher.processes import Failure, Servers, until
 
 from ..bench import Bench
 from ..report import Result
-from ..tasks import until
 
 # It stays, as the first follower of the later rows.
 NEW = 2

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from comparison import content
 from comparison.content import MIB, expect
-from comparison.errors import Failure
-from comparison.processes import Servers, memory_mib
+from launcher.processes import Failure, Servers
+from launcher.usage import memory_mib
 
 from ..bench import Bench, Site
 from ..cluster import Cluster

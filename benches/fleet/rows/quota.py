@@ -5,11 +5,12 @@ from collections.abc import Callable
 
 from comparison import content
 from comparison.content import MIB
+from launcher.processes import until
 
 from ..bench import Bench
 from ..progress import phase
 from ..report import Result
-from ..tasks import each, looping, until
+from ..tasks import each, looping
 from ..worker import Worker, prepare, verify
 
 QUOTA_MIB = 256

@@ -4,8 +4,8 @@ import json
 import time
 
 from comparison.content import MIB
-from comparison.errors import Failure
-from comparison.processes import memory_mib, run
+from launcher.processes import Failure, capture
+from launcher.usage import memory_mib
 
 from ..bench import Bench
 from ..report import Result
@@ -62,7 +62,7 @@ def memory(bench: Bench, result: Result) -> None:
 
     def fill(count: int, every: int) -> int:
         sizes = ("--clients", sessions, "--files", count, "--every", every)
-        used = json.loads(run(bench.settings.client_program, "leader", *sizes))
+        used = json.loads(capture(bench.settings.client_program, "leader", *sizes))
         if used["files_max"] < min(count, 500_000):
             raise Failure(f"the leader tracks only {used['files_max']:,} files")
         return int(used["bytes"])

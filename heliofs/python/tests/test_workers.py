@@ -60,8 +60,7 @@ def test_workers_verify_every_sample_and_save_while_the_leader_is_killed(fs, clu
     halfway, killed = context.Barrier(3), context.Event()
     workers = [start(method, train, fs, root, rank, halfway, killed) for rank in range(2)]
     halfway.wait(PATIENCE)
-    while not (leader := cluster.leader()):
-        wait_until(cluster.leader)
+    leader = cluster.leader()
     cluster.kill(leader)
     killed.set()
     try:

@@ -8,8 +8,9 @@ from collections.abc import Mapping
 from importlib.util import cache_from_source
 from pathlib import Path
 
+from launcher.processes import capture
+
 from ...content import expect
-from ...processes import run
 from ...settings import WHEEL
 from ..steps import parallel
 from . import publish
@@ -29,13 +30,13 @@ def verify(inputs: Inputs, results: Path) -> None:
     verify_trees(inputs, results)
     verify_packages(inputs, results / "site")
 
-    run("make", "-s", "-j2", "-C", inputs.directory / "c")
+    capture("make", "-s", "-j2", "-C", inputs.directory / "c")
     expect_files(results / "c", files_in(inputs.directory / "c"))
 
     query = "pragma integrity_check; pragma journal_mode; select count(*), sum(length(x)) from t"
     totals = f"{inputs.transactions}|{inputs.transactions * ROW_BYTES}"
     for name, mode in (("journal.db", "delete"), ("wal.db", "wal")):
-        state = run("sqlite3", results / name, query).decode().split()
+        state = capture("sqlite3", results / name, query).decode().split()
         expect(f"the state of {name}", state, ["ok", mode, totals])
 
     published = {path.name: publish.content(path.stem) for path in results.glob("out/*.done")}
@@ -45,11 +46,11 @@ def verify(inputs: Inputs, results: Path) -> None:
 
 def verify_trees(inputs: Inputs, results: Path) -> None:
     tree = files_in(inputs.tree)
-    committed = run("git", "-C", inputs.directory / "repo", "rev-parse", "HEAD^{tree}")
+    committed = capture("git", "-C", inputs.directory / "repo", "rev-parse", "HEAD^{tree}")
     for repository in (results / "tar", results / "clone"):
         expect_files(repository, tree)
-        run("git", "-C", repository, "fsck", "--full")
-        found = run("git", "-C", repository, "rev-parse", "HEAD^{tree}")
+        capture("git", "-C", repository, "fsck", "--full")
+        found = capture("git", "-C", repository, "rev-parse", "HEAD^{tree}")
         expect(f"the committed tree of {repository}", found, committed)
 
     sources = sorted(name for name in tree if name.endswith(".py"))

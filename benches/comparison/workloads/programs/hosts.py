@@ -5,7 +5,8 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from ... import processes
+from launcher.processes import capture
+
 from ...content import expect
 from ...systems import System
 from . import checks
@@ -19,7 +20,7 @@ def mount(system: System, inputs: Path) -> None:
 
 
 def shell(script: str) -> bytes:
-    return processes.run("bash", "-euo", "pipefail", "-c", script)
+    return capture("bash", "-euo", "pipefail", "-c", script)
 
 
 def measure(system: System, label: str, script: str) -> None:

@@ -4,7 +4,8 @@ import shutil
 import sysconfig
 from pathlib import Path
 
-from ...processes import run
+from launcher.processes import capture
+
 from ...settings import WHEEL
 
 PACKAGES = ("asyncio", "email", "encodings", "json", "logging", "multiprocessing", "xml")
@@ -32,12 +33,12 @@ class Inputs:
 
     def prepare(self) -> None:
         self.prepare_tree()
-        run("tar", "cf", self.directory / "tree.tar", "-C", self.tree, ".")
+        capture("tar", "cf", self.directory / "tree.tar", "-C", self.tree, ".")
         # The current directory is the sandbox's home.
         Path(".gitconfig").write_text(GIT_CONFIG)
         repository = shutil.copytree(self.tree, self.directory / "repo")
         for command in ("init -q", "add .", "commit -qm all"):
-            run("git", "-C", repository, *command.split())
+            capture("git", "-C", repository, *command.split())
 
         sources = self.directory / "c"
         sources.mkdir()

@@ -1,6 +1,6 @@
 """An in-memory S3 server with the timing of a cloud bucket.
 
-Usage: bucket PORT GET_MS PUT_MS MB_PER_SECOND
+Usage: memory_bucket PORT GET_MS PUT_MS MB_PER_SECOND
 
 Each request waits for its first byte and is then limited per connection. The server checks no
 signatures or checksums, so that it takes little CPU time from the client under test.

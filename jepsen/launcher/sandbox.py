@@ -9,41 +9,84 @@ even if the caller is killed.
 import os
 import re
 import select
+import signal
 import subprocess
 import sys
+import tarfile
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TextIO
+
+from .processes import Failure
 
 UNSHARE = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
 
 # Other variables could change a client's settings, or give it real credentials.
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "LD_LIBRARY_PATH", "RUST_LOG", "RUST_BACKTRACE")
+# With credentials, no client asks a cloud's metadata service for them.
+ENVIRONMENT = {
+    "HELIOFS_TOKEN": "a-secret-for-this-sandbox",
+    "ACCESS_KEY": "ak",
+    "SECRET_KEY": "sk",
+    "AWS_EC2_METADATA_DISABLED": "true",
+}
+REPOSITORY = Path(__file__).resolve().parents[2]
+USER_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+CACHE = Path(os.environ.get("HELIOFS_CACHE") or USER_CACHE / "heliofs").absolute()
 
 
-def run(command: Sequence[str], directory: Path) -> int:
+def run_module(module: str, *arguments: object, seconds: float | None = None) -> int:
+    """Runs a Python module in a scratch directory, and keeps the logs if it fails."""
+    if os.geteuid() != 0:
+        raise Failure("this creates namespaces and mounts; run it as root")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    command = [sys.executable, "-u", "-m", module, *map(str, arguments)]
+    scratch, status = os.environ.get("HELIOFS_SCRATCH") or None, 1
+    with tempfile.TemporaryDirectory(prefix=f"heliofs-{module}.", dir=scratch) as name:
+        try:
+            status = run(command, Path(name).absolute(), sys.stdout, seconds)
+        except subprocess.TimeoutExpired:
+            print(f"error: {module} did not finish within {seconds} s", file=sys.stderr)
+        if status:
+            kept = CACHE / "failed" / f"{Path(name).name}.tar.gz"
+            save_logs(Path(name), kept)
+            print(f"logs of the failed run: {kept}", file=sys.stderr)
+    return status
+
+
+def save_logs(directory: Path, kept: Path) -> None:
+    kept.parent.mkdir(parents=True, exist_ok=True)
+    with tarfile.open(kept, "w:gz", compresslevel=1) as archive:
+        for log in directory.glob("*.log"):
+            archive.add(log, log.name)
+
+
+def run(
+    command: Sequence[str], directory: Path, out: TextIO = sys.stderr, seconds: float | None = None
+) -> int:
     """Returns the exit status. However this call ends, no process of the sandbox outlives it."""
     environment = {name: os.environ[name] for name in INHERITED if name in os.environ}
-    environment.update(
-        HOME=str(directory), TMPDIR=str(directory), PYTHONPATH=str(Path(__file__).parents[1])
-    )
+    packages = f"{REPOSITORY}/benches:{REPOSITORY}/jepsen"
+    environment.update(ENVIRONMENT, HOME=str(directory), TMPDIR=str(directory), PYTHONPATH=packages)
     # In its own process group, the sandbox does not receive Ctrl-C, and so shuts down in order.
     sandbox = subprocess.Popen(
         [*UNSHARE, sys.executable, "-m", __name__, *command],
         cwd=directory,
         env=environment,
         stdin=subprocess.PIPE,
-        stdout=sys.stderr,
+        stdout=out,
         process_group=0,
     )
     try:
-        return sandbox.wait()
+        return sandbox.wait(seconds)
     finally:
         sandbox.communicate()
 
 
 def supervise(command: Sequence[str]) -> int:
     if os.getpid() != 1:
-        sys.exit("error: this module must be the first process of a sandbox; run benches/compare")
+        sys.exit("error: this module must be the first process of a sandbox")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     # Mounts register themselves in /run, where the host's commands would find them.
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True)

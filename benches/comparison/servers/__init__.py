@@ -1,1 +1,0 @@
-"""Servers that simulate a cloud bucket and a long-distance link on loopback."""
