@@ -95,6 +95,11 @@ class Servers:
         if status := self.running.pop(name).wait(START_SECONDS_MAX):
             raise Failure(f"{name} exited with status {status}")
 
+    def stop(self, name: str) -> None:
+        """Ends a process as systemd does, and expects it to exit with status 0."""
+        self.running[name].terminate()
+        self.wait(name)
+
     def kill(self, name: str) -> None:
         with self.running.pop(name) as process:
             process.kill()

@@ -67,8 +67,9 @@ def run(
 ) -> int:
     """Returns the exit status. However this call ends, no process of the sandbox outlives it."""
     environment = {name: os.environ[name] for name in INHERITED if name in os.environ}
-    packages = f"{REPOSITORY}/benches:{REPOSITORY}/jepsen"
-    environment.update(ENVIRONMENT, HOME=str(directory), TMPDIR=str(directory), PYTHONPATH=packages)
+    environment.update(ENVIRONMENT, HOME=str(directory), TMPDIR=str(directory))
+    environment["PYTHONPATH"] = f"{REPOSITORY}/benches:{REPOSITORY}/jepsen"
+    environment["HELIOFS_CACHE"] = str(CACHE)
     # In its own process group, the sandbox does not receive Ctrl-C, and so shuts down in order.
     sandbox = subprocess.Popen(
         [*UNSHARE, sys.executable, "-m", __name__, *command],

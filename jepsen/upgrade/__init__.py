@@ -1,0 +1,1 @@
+"""Upgrades two regions from an earlier release while programs use their mounts."""
