@@ -17,7 +17,7 @@ from launcher.programs import version
 
 from . import programs, report, resident, trial
 from .results import Results, Trial
-from .settings import BUILDS, JUICEFS, LOAD, USAGE, Settings, parse
+from .settings import BUILDS, JUICEFS, LOAD, Settings, parse
 
 # By default, both file systems stop caching when less than this part of the disk is free.
 FREE_SPACE_RATIO = 0.1
@@ -29,22 +29,11 @@ CACHE_BYTES = 4 << 30
 SETTLED_GROUPS = ("large", "dataset", "memory", "scale")
 
 
-def main() -> int:
-    if {"-h", "--help"} & set(sys.argv[1:]):
-        print(USAGE, end="")
-        return 0
+def main(groups: list[str]) -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
-    try:
-        compare(parse(sys.argv[1:], os.environ))
-    except Failure as failure:
-        print(f"error: {failure}", file=sys.stderr)
-        return 1
-    except KeyboardInterrupt:
-        print("error: interrupted; the results are incomplete", file=sys.stderr)
-        return 130
-    return 0
+    compare(parse(groups, os.environ))
 
 
 def compare(settings: Settings) -> None:

@@ -22,7 +22,7 @@ def main() -> int:
     if not given.old or not given.new:
         parser.error("both programs must be named")
     if not WEED.exists():
-        parser.error("SeaweedFS is missing; run `scripts/setup fleet`")
+        parser.error("SeaweedFS is missing; run `scripts/setup upgrade`")
     try:
         programs = provide(given.old), provide(given.new)
         return sandbox.run_module("upgrade.runner", *programs, seconds=SECONDS_MAX)
