@@ -4,6 +4,7 @@ import fcntl
 import hashlib
 import os
 import threading
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -47,6 +48,8 @@ class Load:
         self._rounds: dict[str, int] = {}
         self._threads: list[threading.Thread] = []
         self._journal = b""
+        # The seconds that each round took, and its program.
+        self.durations: list[tuple[float, str]] = []
         for name in ("kept", "unlinked", *LOCKS):
             self._store(first, name, 300_000)
 
@@ -78,7 +81,9 @@ class Load:
         def loop() -> None:
             try:
                 while not self._stopped.wait(PAUSE_SECONDS):
+                    began = time.monotonic()
                     step(self._rounds[name])
+                    self.durations.append((time.monotonic() - began, name))
                     self._rounds[name] += 1
             except Exception as error:  # noqa: BLE001 (The checker reports it.)
                 self._evidence.failed_calls.append(f"{name}: {error!r}")

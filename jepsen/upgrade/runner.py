@@ -77,7 +77,9 @@ class Runner:
     def passed(self, step: str) -> None:
         self.load.advance()
         self.servers.check()
-        print(f"    {step}; {len(self.evidence.acknowledged)} files so far")
+        seconds, program = max(self.load.durations)
+        self.load.durations.clear()
+        print(f"    {step}; the slowest round took {seconds:.1f} s ({program})")
 
     def upgrade(self, new: str) -> None:
         self.load.start()
