@@ -85,7 +85,7 @@ def main(program: str, rounds: int, node_flags: list[str]) -> None:
         nothing = partial(time.sleep, 1.3)
         report(f"{label}, no upgrade", [longest_wait(operations, nothing) for _ in range(3)])
         report(f"{label}, upgrade", [longest_wait(operations, upgrade) for _ in range(rounds)])
-    # A keeper gives up at the fifth crash within a minute. Each upgrade tells the next worker's pid.
+    # A keeper gives up at the fifth crash within a minute. Each upgrade gives the worker's PID.
     crashes = range(min(rounds, 4))
     report("a reader, crash", [longest_wait([read], partial(crash, upgrade())) for _ in crashes])
     print("    goal: a median below 200 ms for upgrades")
