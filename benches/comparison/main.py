@@ -1,9 +1,7 @@
 """Plans the trials, runs them one after another, and prints the results."""
 
 import json
-import os
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -17,7 +15,7 @@ from launcher.programs import version
 
 from . import programs, report, resident, trial
 from .results import Results, Trial
-from .settings import BUILDS, JUICEFS, LOAD, Settings, parse
+from .settings import BUILDS, JUICEFS, LOAD, Settings
 
 # By default, both file systems stop caching when less than this part of the disk is free.
 FREE_SPACE_RATIO = 0.1
@@ -29,16 +27,8 @@ CACHE_BYTES = 4 << 30
 SETTLED_GROUPS = ("large", "dataset", "memory", "scale")
 
 
-def main(groups: list[str]) -> None:
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) != signal.SIG_IGN:
-            signal.signal(number, signal.default_int_handler)
-    compare(parse(groups, os.environ))
-
-
 def compare(settings: Settings) -> None:
-    if os.geteuid() != 0:
-        raise Failure("the benchmark creates namespaces and mounts; run it as root")
+    sandbox.require_root()
     check_tools(settings)
     results = Results(settings.conditions)
     plan = make_plan(settings, results)

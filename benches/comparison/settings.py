@@ -3,12 +3,12 @@
 import math
 import os
 import shlex
-import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from launcher.processes import Failure
+from launcher.programs import provide
 from launcher.sandbox import CACHE
 
 USAGE = """\
@@ -130,14 +130,15 @@ class Settings:
         return [name for name, groups in SYSTEMS.items() if name in chosen and group in groups]
 
 
-def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
-    given = {name: value for name, value in environment.items() if value}
+def number(name: str, default: int, least: int) -> int:
+    text = os.environ.get(name) or str(default)
+    if not text.isdecimal() or int(text) < least:
+        raise Failure(f"{name} must be a whole number of at least {least}, not {text!r}")
+    return int(text)
 
-    def number(name: str, default: int, least: int) -> int:
-        text = given.get(name, str(default))
-        if not text.isdecimal() or int(text) < least:
-            raise Failure(f"{name} must be a whole number of at least {least}, not {text!r}")
-        return int(text)
+
+def parse(arguments: Sequence[str]) -> Settings:
+    given = {name: value for name, value in os.environ.items() if value}
 
     def switch(name: str) -> bool:
         return choose(f"value of {name}", [given.get(name, "0")], ("0", "1")) == ["1"]
@@ -170,7 +171,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             flags("NODE_FLAGS"),
         ),
         programs={
-            system: program(variable, given[variable])
+            system: Path(provide(given[variable]))
             for system, variable in PROGRAM_VARIABLES.items()
             if variable in given
         },
@@ -213,9 +214,3 @@ def bucket_timing(text: str) -> tuple[float, float, float]:
     if not math.isfinite(get_ms + put_ms + rate) or min(get_ms, put_ms) < 0 or rate <= 0:
         raise invalid
     return get_ms, put_ms, rate
-
-
-def program(variable: str, name: str) -> Path:
-    if not (found := shutil.which(name)):
-        raise Failure(f"{variable}={name} is not an executable file")
-    return Path(found).absolute()

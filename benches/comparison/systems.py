@@ -24,7 +24,7 @@ T = TypeVar("T")
 # Each trial has its own network namespace, so these ports are always free.
 BUCKET_PORT = 24000
 NODE_PORTS = {node: 24010 + node for node in range(1, NODES_MAX + 1)}
-METRICS_PORTS = {node: 24020 + node for node in NODE_PORTS}
+METRICS_PORTS = {node: port + 10 for node, port in NODE_PORTS.items()}
 CONTROL_PORTS = {node: 24030 + node for node in NODE_PORTS}
 META_PORT = 24004
 
@@ -162,13 +162,6 @@ class Distributed(System):
         time.sleep(2)
 
 
-class Observed(Cluster):
-    """A cluster whose nodes serve metrics."""
-
-    def start(self, node: int, *flags: object) -> None:
-        super().start(node, *flags, "--metrics", f"127.0.0.1:{METRICS_PORTS[node]}")
-
-
 class Heliofs(Distributed):
     waiting_options = ("--dir-sync",)
 
@@ -203,8 +196,8 @@ class Heliofs(Distributed):
 
     def start_cluster(self, name: str, ports: dict[int, int]) -> str:
         used = list(ports.values())[: self.conditions.nodes]
-        kind = Observed if self.group == "flood" and name == "node" else Cluster
-        cluster = kind(self.program, name, used, self.conditions.node_flags, self.servers)
+        flags, metrics = self.conditions.node_flags, self.group == "flood" and name == "node"
+        cluster = Cluster(self.program, name, used, flags, self.servers, metrics)
         cluster.form()
         return cluster.url
 

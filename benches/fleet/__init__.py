@@ -1,1 +1,1 @@
-"""`make bench-fleet`: many clients and many files. benches/README.md describes the method."""
+"""`make bench ONLY=fleet`: many clients and many files. benches/README.md describes the method."""

@@ -31,20 +31,17 @@ class Cluster(cluster.Cluster):
         config.write_text(node_config)
         # A scrub would add its CPU time to whichever row runs when it is due.
         flags = ("--scrub-interval", "0s", "--config", config)
-        super().__init__(program, name, (port + node for node in NODES), flags)
+        super().__init__(program, name, (port + node for node in NODES), flags, metrics=True)
         self.cpu_of_killed = 0.0
         self.has_followers = False
         self.start(1, "--init")
         self.leader()
 
-    def metrics_port(self, node: int) -> int:
-        return self.ports[node] + 10
-
     def data_dir(self, node: int) -> Path:
         return Path(self.name, f"{self.name}-{node}").absolute()
 
     def start(self, node: int, *flags: object) -> None:
-        super().start(node, *flags, "--metrics", f"127.0.0.1:{self.metrics_port(node)}")
+        super().start(node, *flags)
         self.servers.retry(lambda: scrape(self.metrics_port(node)))
 
     def kill(self, node: int) -> None:

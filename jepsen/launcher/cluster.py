@@ -19,10 +19,11 @@ class Cluster:
         ports: Iterable[int],
         flags: Sequence[object] = (),
         servers: Servers | None = None,
+        metrics: bool = False,
     ) -> None:
         self.program, self.name, self.flags = program, name, flags
         self.ports = dict(enumerate(ports, 1))
-        self.servers = servers or Servers()
+        self.servers, self.metrics = servers or Servers(), metrics
         self.url = "helio://" + ",".join(map(self.address, self.ports))
         self.volume = f"{self.url}/vol"
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
@@ -30,11 +31,16 @@ class Cluster:
     def address(self, node: int) -> str:
         return f"127.0.0.1:{self.ports[node]}"
 
+    def metrics_port(self, node: int) -> int:
+        return self.ports[node] + 10
+
     def data_dir(self, node: int) -> Path:
         return (self.servers.directory / f"{self.name}-{node}").absolute()
 
     def start(self, node: int, *flags: object) -> None:
         place = ("--id", node, "--data-dir", self.data_dir(node), "--listen", self.address(node))
+        if self.metrics:
+            flags = (*flags, "--metrics", f"127.0.0.1:{self.metrics_port(node)}")
         command = (self.program, "meta", *place, *flags, *self.flags)
         self.nodes[node] = self.servers.start(f"{self.name}-{node}", *command)
 

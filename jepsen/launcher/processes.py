@@ -2,12 +2,14 @@
 
 import http.client
 import shlex
+import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 # In seconds. This is enough for an emulated machine.
 PATIENCE = 240
@@ -18,6 +20,20 @@ T = TypeVar("T")
 
 class Failure(Exception):
     """A bad setting, a failed command, a state that was not reached, or wrong data."""
+
+
+def exit_with(main: Callable[[], int | None]) -> NoReturn:
+    """Runs a program. A signal unwinds it like Ctrl-C, so that it ends what it has started."""
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
+    try:
+        sys.exit(main())
+    except (Failure, OSError) as failure:
+        sys.exit(f"error: {failure}")
+    except KeyboardInterrupt:
+        print("error: interrupted; the results are incomplete", file=sys.stderr)
+        sys.exit(130)
 
 
 def capture(*command: object, seconds: float | None = None) -> bytes:

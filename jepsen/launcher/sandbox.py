@@ -9,7 +9,6 @@ even if the caller is killed.
 import os
 import re
 import select
-import signal
 import subprocess
 import sys
 import tarfile
@@ -36,11 +35,14 @@ USER_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 CACHE = Path(os.environ.get("HELIOFS_CACHE") or USER_CACHE / "heliofs").absolute()
 
 
-def run_module(module: str, *arguments: object, seconds: float | None = None) -> int:
-    """Runs a Python module in a scratch directory, and keeps the logs if it fails."""
+def require_root() -> None:
     if os.geteuid() != 0:
         raise Failure("this creates namespaces and mounts; run it as root")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+def run_module(module: str, *arguments: object, seconds: float | None = None) -> int:
+    """Runs a Python module in a scratch directory, and keeps the logs if it fails."""
+    require_root()
     command = [sys.executable, "-u", "-m", module, *map(str, arguments)]
     scratch, status = os.environ.get("HELIOFS_SCRATCH") or None, 1
     with tempfile.TemporaryDirectory(prefix=f"heliofs-{module}.", dir=scratch) as name:

@@ -4,10 +4,9 @@ It exits with status 1 if a step or a check fails.
 """
 
 import argparse
-import sys
 
 from launcher import sandbox
-from launcher.processes import Failure
+from launcher.processes import exit_with
 from launcher.programs import WEED, provide
 
 # A call on a mount has no time limit of its own.
@@ -23,14 +22,9 @@ def main() -> int:
         parser.error("both programs must be named")
     if not WEED.exists():
         parser.error("SeaweedFS is missing; run `scripts/setup upgrade`")
-    try:
-        programs = provide(given.old), provide(given.new)
-        return sandbox.run_module("upgrade.runner", *programs, seconds=SECONDS_MAX)
-    except Failure as failure:
-        parser.error(str(failure))
-    except KeyboardInterrupt:
-        return 130
+    programs = provide(given.old), provide(given.new)
+    return sandbox.run_module("upgrade.runner", *programs, seconds=SECONDS_MAX)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    exit_with(main)

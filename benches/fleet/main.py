@@ -6,7 +6,6 @@ import json
 import os
 import resource
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -35,7 +34,7 @@ def load_setting(text: str) -> tuple[str, float]:
     return name, float(value)
 
 
-def parse() -> argparse.Namespace:
+def parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser("fleet", description="Measures many clients and many files.")
     parser.add_argument("rows", nargs="*", help=f"any of: {' '.join(ROWS)}")
     parser.add_argument("--scale", type=float, default=1, help="1 is 1,000 clients and 20M files")
@@ -50,7 +49,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--out", type=Path, default=TARGET / "fleet.json", help="the JSON results")
     parser.add_argument("--heliofs", help="a prebuilt heliofs")
     parser.add_argument("--heliofs-load", help="a prebuilt heliofs-load, which runs the clients")
-    given = parser.parse_args()
+    given = parser.parse_args(arguments)
     if unknown := set(given.rows) - set(ROWS):
         parser.error(f"there is no row {min(unknown)}; choose from: {' '.join(ROWS)}")
     if not 0.001 <= given.scale <= 10:
@@ -67,8 +66,7 @@ def parse() -> argparse.Namespace:
 
 
 def benchmark(given: argparse.Namespace) -> None:
-    if os.geteuid() != 0:
-        raise Failure("the benchmark creates namespaces and mounts; run it as root")
+    sandbox.require_root()
     scratch = Path(os.environ.get("HELIOFS_SCRATCH") or tempfile.gettempdir()).absolute()
     if shutil.disk_usage(scratch).free < (needed := DISK_BYTES_PER_FILE * given.files):
         raise Failure(f"{scratch} needs {needed / 1e9:g} GB free; set HELIOFS_SCRATCH")
@@ -122,20 +120,3 @@ def benchmark(given: argparse.Namespace) -> None:
                 sandbox.save_logs(directory, logs)
     if failed:
         raise Failure(f"these rows did not meet their target: {' '.join(failed)}; see {logs}")
-
-
-def main() -> int:
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        benchmark(parse())
-    except (Failure, OSError) as failure:
-        print(f"error: {failure}", file=sys.stderr)
-        return 1
-    except KeyboardInterrupt:
-        print("error: interrupted; the results are incomplete", file=sys.stderr)
-        return 130
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
