@@ -31,6 +31,9 @@ struct Shared {
     quorum_spare: parking_lot::Mutex<Option<u64>>,
 }
 
+// `Room` is public and stays unwind safe. Nothing panics under the lock.
+impl std::panic::RefUnwindSafe for Shared {}
+
 impl Room {
     /// Whether less than the reserve is free on this node's disk.
     pub fn is_short(&self) -> bool {
