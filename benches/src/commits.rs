@@ -1,5 +1,5 @@
 //! The latency and the rate of single commits, on heliofs and on etcd, and the loopback round trip
-//! that limits both. Each command prints one JSON line for `benches/compare`.
+//! that limits both. Each command prints one JSON line.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

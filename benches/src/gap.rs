@@ -1,5 +1,5 @@
 //! How long does a mounted file system stand still? Threads create files without a pause, and the longest time between two that
-//! succeeded is noted. `benches/failover` kills leaders meanwhile.
+//! succeeded is noted. `make bench ONLY=failover` kills leaders meanwhile.
 
 use std::fs::File;
 use std::path::PathBuf;

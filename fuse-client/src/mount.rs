@@ -41,7 +41,7 @@ use nix::errno::Errno as Sys;
 use nix::mount::{MntFlags, umount2};
 use table::mounted_at;
 #[doc(hidden)]
-pub use table::{Containing, containing, mount_points_of};
+pub use table::{Containing, containing, mount_points_below, mount_points_of};
 use tokio::sync::{oneshot, watch};
 
 use crate::fuse::Gate;

@@ -41,13 +41,21 @@ macro_rules! reboots {
 reboots!(
     a_mount_from_the_boot_outlives_its_programs,
     a_mount_from_the_line_of_an_earlier_release_outlives_its_programs,
-    an_automount_outlives_its_programs,
     a_mount_from_a_login_outlives_its_programs,
     a_background_mount_without_helpers_outlives_its_programs,
     a_saved_name_mounts_at_boot_over_a_stray_directory,
     a_unit_that_the_network_waits_for_can_mount,
     a_service_keeps_the_mount_that_it_starts,
+    a_mount_from_cron_outlives_its_programs,
+    a_busy_mount_keeps_the_tunnel_that_it_requires,
+    a_mount_below_a_volume_does_not_delay_its_end,
 );
+
+#[test]
+#[ignore = "needs root and FUSE, systemd, cgroup2 and autofs"]
+fn an_automount_outlives_its_programs() {
+    scenario("reboots.sh", "an_automount_outlives_its_programs", &[]);
+}
 
 #[test]
 #[ignore = "needs root and FUSE, systemd, cgroup2 and SeaweedFS"]

@@ -60,18 +60,17 @@ pub fn containing(path: &Path) -> io::Result<Option<Containing>> {
         .lines()
         .find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok())
         .ok_or_else(|| io::Error::other("the kernel reports no mount ID"))?;
-    let table = std::fs::read("/proc/self/mountinfo")?;
-    let mut mounts = table
-        .split(|byte| *byte == b'\n')
-        .filter_map(parse_mountinfo);
-    Ok(mounts.find(|info| info.id == id).and_then(|info| {
-        Some(Containing {
-            volume: info.volume()?.to_owned(),
-            mount_point: info.mount_point,
-            device: info.device,
-            shows_root: info.shows_root,
-        })
-    }))
+    Ok(all()?
+        .into_iter()
+        .find(|info| info.id == id)
+        .and_then(|info| {
+            Some(Containing {
+                volume: info.volume()?.to_owned(),
+                mount_point: info.mount_point,
+                device: info.device,
+                shows_root: info.shows_root,
+            })
+        }))
 }
 
 /// `procfs_core` parses only text and leaves escapes in place, while paths are arbitrary bytes. The
@@ -112,18 +111,36 @@ pub(super) fn mounted_at(mount_point: &Path) -> Option<MountInfo> {
     find(&std::fs::read("/proc/self/mountinfo").ok()?, mount_point)
 }
 
+fn all() -> io::Result<Vec<MountInfo>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    Ok(table
+        .split(|byte| *byte == b'\n')
+        .filter_map(parse_mountinfo)
+        .collect())
+}
+
 /// Where the heliofs file system `device` is mounted in this namespace, including its bind mounts.
 ///
 /// # Errors
 ///
 /// /proc cannot be read.
 pub fn mount_points_of(device: &str) -> io::Result<Vec<PathBuf>> {
-    let table = std::fs::read("/proc/self/mountinfo")?;
-    let mounts = table
-        .split(|byte| *byte == b'\n')
-        .filter_map(parse_mountinfo)
+    let ours = all()?
+        .into_iter()
         .filter(|info| info.device == device && info.volume().is_some());
-    Ok(mounts.map(|info| info.mount_point).collect())
+    Ok(ours.map(|info| info.mount_point).collect())
+}
+
+/// The mount points at or below `directory`, with the latest mount last.
+///
+/// # Errors
+///
+/// /proc cannot be read.
+pub fn mount_points_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mount_points = all()?.into_iter().map(|info| info.mount_point);
+    Ok(mount_points
+        .filter(|it| it.starts_with(directory))
+        .collect())
 }
 
 /// Parses each line alone, so that an odd line of an unrelated mount hides no other.

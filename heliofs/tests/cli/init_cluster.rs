@@ -30,11 +30,12 @@ fn a_prepared_cluster_keeps_its_secrets_whatever_is_typed() {
     for (line, why) in [
         ("west a a:7871", "named twice"),
         ("west ca", "cannot be the name"),
-        ("West a", "lower-case"),
         ("west a --mirror-of west", "itself"),
     ] {
         heliofs(folder, &format!("init cluster {line}")).failure(2, why);
     }
+    let misnamed = heliofs(folder, "init cluster West a");
+    assert!(misnamed.code == 2 && misnamed.err.contains("lower-case"));
     heliofs(folder, "init cluster east d --mirror-of west").failure(1, "west.cluster is missing");
     assert!(files(folder).is_empty());
 
@@ -58,6 +59,10 @@ fn a_prepared_cluster_keeps_its_secrets_whatever_is_typed() {
     }
     fs::remove_file(folder.join("west.seal-key")).unwrap();
     heliofs(folder, "init cluster west a b").failure(1, "west.seal-key is missing");
+    for name in ["ca.pem", "ca.key"] {
+        fs::remove_file(folder.join(name)).unwrap();
+    }
+    heliofs(folder, "init cluster north n").failure(1, "ca.pem is missing");
 }
 
 #[test]
@@ -69,23 +74,38 @@ fn an_image_keeps_edited_settings_and_takes_no_other_host_s_file() {
     // Otherwise the program would be copied there.
     fs::create_dir_all(folder.join("image/usr/bin")).unwrap();
     fs::write(folder.join("image/usr/bin/heliofs"), "").unwrap();
-    heliofs(folder, "init cluster west a b c").success();
+    heliofs(folder, "init cluster west a:7000 b c").success();
     let install = |file: &str| heliofs(folder, &format!("init node {file} --root image"));
     install("west.token").failure(2, "not a complete .node");
     heliofs(folder, "init mount west-a.node /photos --root image").failure(2, "for a node");
 
-    install("west-a.node").success();
+    install("west-a.node --listen 0.0.0.0").success();
     let settings = fs::read_to_string(etc.join("node.toml")).unwrap();
-    assert!(settings.contains("listen = \"0.0.0.0:7870\""), "{settings}");
+    assert!(settings.contains("listen = \"0.0.0.0:7000\""), "{settings}");
     fs::write(
         etc.join("node.toml"),
-        settings.replace("#metrics", "metrics"),
+        settings
+            .replace("#metrics", "metrics")
+            .replace("/var/lib/heliofs", "/disk"),
     )
     .unwrap();
     let edited = files(&etc);
     install("west-a.node").success();
-    install("west-b.node").failure(1, "node.toml exists");
+    install("west-b.node --force").failure(1, "not the configuration of the node");
     assert_eq!(files(&etc), edited);
+
+    // The seal key is in the middle of a rotation, and the cluster grows.
+    let keys = fs::read_to_string(etc.join("seal-key")).unwrap() + &"7".repeat(64);
+    fs::write(etc.join("seal-key"), &keys).unwrap();
+    let before = fs::read_to_string(etc.join("node.toml")).unwrap();
+    heliofs(folder, "init cluster west a:7000 b c d --force").success();
+    install("west-a.node").failure(1, "--force");
+    install("west-a.node --force").success();
+    assert_eq!(
+        fs::read_to_string(etc.join("node.toml")).unwrap(),
+        before.replace("\"c:7870\"", "\"c:7870\", \"d:7870\"")
+    );
+    assert_eq!(fs::read_to_string(etc.join("seal-key")).unwrap(), keys);
 }
 
 #[test]

@@ -117,3 +117,26 @@ a_service_keeps_the_mount_that_it_starts() {
     restart $HOST "cp -r $WORK/shared/work $PLACE/last"
     assert_saved last
 }
+
+a_mount_from_cron_outlives_its_programs() {
+    unit $HOST cron.service '[Service]' KillMode=process Type=oneshot RemainAfterExit=yes "ExecStart=heliofs mount -d $URL $PLACE -o $DEFERRED"
+    outlives_its_programs 'systemctl daemon-reload; systemctl start cron'
+}
+
+a_busy_mount_keeps_the_tunnel_that_it_requires() {
+    unit $HOST tunnel.service '[Unit]' 'After=network.target remote-fs.target' \
+        '[Service]' Type=oneshot RemainAfterExit=yes ExecStart=true 'ExecStop=ip link set eth0 down'
+    add_to_fstab $DEFERRED,x-systemd.requires=tunnel.service
+    restart $HOST
+    on $HOST "findmnt -t fuse.heliofs $PLACE; systemctl start unordered"
+    restart $HOST
+    assert_saved unordered
+}
+
+a_mount_below_a_volume_does_not_delay_its_end() {
+    on $HOST "heliofs mount -d $URL $PLACE -o $DEFERRED; mkdir $PLACE/tmp; mount -t tmpfs -o _netdev tmp $PLACE/tmp"
+    saver inner 3 '' Environment=DIRECTORY=$PLACE/tmp
+    on $HOST "systemctl daemon-reload; systemctl start inner"
+    restart $HOST
+    assert_saved inner
+}

@@ -62,6 +62,13 @@ check_security() {
     rejects 'not this host' on 10.1.0.9 heliofs init node - <"$SECRETS/west-10.1.0.1.node"
     rejects 'another seal key' on 10.1.0.1 heliofs init node - --force <"$SECRETS/east-10.2.0.1.node"
     rejects 'not empty' on 10.1.0.9 heliofs init mount - /etc <"$SECRETS/west-photos.client"
+    rejects 'another entry' on 10.1.0.9 heliofs init mount - /photos <"$SECRETS/east-photos.client"
+
+    # An unrelated volume of the same name must not get the same secret.
+    heliofs init cluster staging 10.1.0.9 --dir "$SECRETS"
+    on 10.1.0.9 heliofs init node - <"$SECRETS/staging-10.1.0.9.node"
+    as staging format helio://10.1.0.9/photos --storage file --bucket "$WORK/shared/staging" --no-backup
+    rejects 'another volume' heliofs init client photos staging --dir "$SECRETS"
 }
 
 has_three_voters() { [[ $(as "$1" raft status "helio://$2" --json | grep -c '"voter": true') == 3 ]]; }
@@ -91,6 +98,17 @@ check_reboots_and_promotion() {
     as east fsck helio://10.2.0.1/photos --level data
 }
 
+check_rebuild() {
+    local node
+    for node in 10.1.0.{1,2,3}; do on "$node" 'systemctl stop heliofs-meta@node; rm -r /var/lib/heliofs'; done
+    heliofs init cluster west 10.1.0.{1,2,3} --mirror-of east --force --dir "$SECRETS"
+    for node in 10.1.0.{1,2,3}; do on "$node" heliofs init node - --force <"$SECRETS/west-$node.node"; done
+    heliofs init client photos west east --dir "$SECRETS"
+    heliofs init cluster east 10.2.0.{1,2,3} --mirror-of west --dir "$SECRETS"
+    on 10.2.0.1 heliofs init node - <"$SECRETS/east-10.2.0.1.node"
+    on 10.1.0.9 "umount --force /photos; mount /photos; cmp /photos/data $WORK/shared/data"
+}
+
 follow_the_page() {
     SECRETS=$HOME/heliofs-secrets
     start_object_store
@@ -107,4 +125,5 @@ follow_the_page() {
     check_security
     check_later_changes
     check_reboots_and_promotion
+    check_rebuild
 }

@@ -428,17 +428,12 @@ mount_it
 cat mnt/before mnt/after
 "$HELIOFS" umount mnt
 "#;
+    let script = [prologue, script, epilogue].concat();
+    fs::write(cluster.directory.join("script"), script).unwrap();
     let mut shell = Command::new("unshare");
     shell
-        .args([
-            "--mount",
-            "--pid",
-            "--kill-child",
-            "--mount-proc",
-            "bash",
-            "-ec",
-        ])
-        .arg([prologue, script, epilogue].concat())
+        .args(["--mount", "--pid", "--kill-child", "--mount-proc"])
+        .args(["bash", "-e", "script"])
         .current_dir(&cluster.directory)
         .env("HELIOFS", HELIOFS)
         .env("HELIOFS_TOKEN_FILE", &cluster.token_file)
@@ -487,19 +482,16 @@ mkdir mnt
 touch closed && chmod 0 closed && mount --bind closed /dev/fuse
 exec setpriv --bounding-set -dac_override,-dac_read_search "$@" mnt --cache-size 0
 "#;
+    fs::write(cluster.directory.join("script"), script).unwrap();
     let mut shell = Command::new("unshare");
     shell
-        .args([
-            "--mount",
-            "bash",
-            "-ec",
-            script,
-            "-",
-            HELIOFS,
-            "mount",
-        ])
+        .args(["--mount", "bash", "-e", "script", HELIOFS, "mount"])
         .arg(cluster.volume_url("device"))
         .current_dir(&cluster.directory)
         .env("HELIOFS_TOKEN_FILE", &cluster.token_file);
-    run(&mut shell).failure(1, "cannot open /dev/fuse: Permission denied");
+    let ran = run(&mut shell);
+    assert_eq!(ran.code, 1);
+    for words in ["cannot open /dev/fuse: Permission denied", "chmod 666"] {
+        assert!(ran.err.contains(words), "{}", ran.err);
+    }
 }

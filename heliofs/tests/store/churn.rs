@@ -1,7 +1,7 @@
 //! Files that come, change, shrink, are cloned and go, until many times what lives was written: what is stored stays near what
 //! lives, and nothing that lives is deleted.
 //!
-//! `make churn` runs it at a larger size (HELIOFS_CHURN_OPERATIONS, HELIOFS_CHURN_LIVE_MIB).
+//! `make test-long ONLY=churn` runs it at a larger size (HELIOFS_CHURN_OPERATIONS, HELIOFS_CHURN_LIVE_MIB).
 
 use crate::support;
 

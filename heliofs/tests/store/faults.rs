@@ -1,7 +1,7 @@
 //! An S3 server on which one request in ten goes wrong, in each of the ways that real ones know: no wrong byte, no lost
 //! acknowledged write, no operation that hangs.
 //!
-//! `make faults` (HELIOFS_FAULTS_SECONDS=60) gives each fault a minute, with fsx beside the load.
+//! `make test-long ONLY=faults` (HELIOFS_FAULTS_SECONDS=60) gives each fault a minute, with fsx beside the load.
 
 use crate::support;
 

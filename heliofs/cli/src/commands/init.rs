@@ -1,7 +1,8 @@
 //! `heliofs init`: sets up nodes, proxies, gateways and mounts that start with the machine, by the
 //! units and files that packages install.
 //!
-//! - [`cluster`] and [`client`] run on the operator's machine, and keep their files in [`secrets`]
+//! - [`cluster`] and [`client`] run on the operator's machine, [`issue`] tokens, and keep their
+//!   files in [`secrets`]
 //! - [`node`] and [`mount`] install the [`bundle`] that those have written for a host
 //! - [`creds`], [`systemd`] and [`fstab`] are the single steps; [`variables`] are read by units
 //! - [`place`] is the system that is set up, where nothing may be lost
@@ -11,6 +12,7 @@ mod client;
 mod cluster;
 mod creds;
 mod fstab;
+mod issue;
 mod mount;
 mod node;
 mod place;

@@ -65,6 +65,25 @@ impl<const PORT: u16> fmt::Display for Listen<PORT> {
 }
 
 impl<const PORT: u16> Listen<PORT> {
+    pub(crate) fn port(&self) -> u16 {
+        match self {
+            Self::Address(address) => address.port(),
+            Self::Name(_, port) => *port,
+        }
+    }
+
+    /// The same, with `port` instead of 0.
+    pub(crate) fn or_port(self, port: u16) -> Listen {
+        let port = if self.port() == 0 { port } else { self.port() };
+        match self {
+            Self::Address(mut address) => {
+                address.set_port(port);
+                Listen::Address(address)
+            }
+            Self::Name(name, _) => Listen::Name(name, port),
+        }
+    }
+
     /// All of its addresses.
     pub(crate) fn addresses(&self) -> Outcome<Vec<SocketAddr>> {
         match self {

@@ -50,9 +50,22 @@ pub(crate) fn run(
     let output = output.while_(format_args!("run {program}"))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        return Err(Failure::new(format!("{program} failed: {}", said.trim())));
+        let said = said.trim().trim_start_matches("error: ");
+        return Err(Failure::new(format!("{program} failed: {said}")));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// The values of a property, for all of these units together.
+pub(crate) fn show(property: &str, units: &[String]) -> Outcome<Vec<String>> {
+    let options = ["show", "--value", "--property", property, "--"];
+    let shown = run(
+        "systemctl",
+        options.into_iter().chain(units.iter().map(String::as_str)),
+    )?;
+    // A name with a backslash may be quoted as for a shell.
+    let unquoted = |word: &str| word.trim_matches('"').replace(r"\\", r"\");
+    Ok(shown.split_whitespace().map(unquoted).collect())
 }
 
 #[cfg(test)]

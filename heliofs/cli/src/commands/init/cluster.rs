@@ -1,13 +1,16 @@
 //! `heliofs init cluster`: prepares the secrets and certificates for a list of hosts.
 
+use std::slice;
+
 use clap::Args;
-use heliofs_admin::cluster::tokens::{CreateOptions, Purpose};
+use heliofs_admin::cluster::nodes;
 use meta_client::url::parse_peer;
 use meta_transport::certificate::is_host;
 
 use super::Report;
 use super::bundle::{Bundle, Node, Source};
-use super::secrets::{Layout, Secrets, parse_name, register};
+use super::issue::Request;
+use super::secrets::{Layout, Secrets, parse_name};
 use crate::commands::cert;
 use crate::show::failure::{Failure, Outcome};
 
@@ -72,28 +75,30 @@ impl Options {
         format!("{}-{}.node", self.name, host_of(address))
     }
 
-    /// Registers a replication token at the source, once.
-    async fn source(
-        &self,
-        source: &str,
-        layout: &Layout,
-        json: bool,
-        report: &mut Report,
-    ) -> Outcome<Source> {
+    /// Makes sure that the source has this cluster's replication token.
+    async fn source(&self, source: &String, json: bool, report: &mut Report) -> Outcome<Source> {
         let secrets = &self.secrets;
         let url = secrets.layout(source)?.url();
-        let token = secrets.secret(&format!("{}.{source}.replication-token", self.name), report)?;
-        if !secrets.has_issued(&self.bundle_name(&layout.nodes[0]), &token)? {
-            let name = format!("mirror-{}", self.name);
-            let options = CreateOptions {
-                purpose: Purpose::Replication,
-                ..CreateOptions::default()
-            };
-            register(&secrets.connect(source)?, (&name, &token), options, json).await?;
-            report
-                .done
-                .push(format!("{source} has the replication token {name}"));
+        let request = Request {
+            name: &format!("mirror-{}", self.name),
+            file: &format!("{}.{source}.replication-token", self.name),
+            volume: None,
+            read_only: false,
+            regions: slice::from_ref(source),
+        };
+        // The certificates of a mirror must be renewable while its source is down.
+        if let Some(token) = secrets.find(request.file)?
+            && let Err(failure) = nodes::status(&secrets.connect(source)?).await
+        {
+            report.done.push(format!(
+                "cannot check the replication token at {source}: {failure}"
+            ));
+            return Ok(Source {
+                url,
+                token: token.trim().to_owned(),
+            });
         }
+        let token = request.issue(secrets, json, report).await?;
         Ok(Source { url, token })
     }
 }
@@ -101,6 +106,7 @@ impl Options {
 pub(super) async fn run(options: &Options, json: bool, report: &mut Report) -> Outcome {
     let (name, secrets, layout) = (&options.name, &options.secrets, options.layout()?);
     let _lock = secrets.lock()?;
+    secrets.check_ca()?;
     let record = format!("{name}.cluster");
     let is_prepared = secrets.find(&record)?.is_some();
     if is_prepared && !options.force && secrets.layout(name)? != layout {
@@ -111,7 +117,7 @@ pub(super) async fn run(options: &Options, json: bool, report: &mut Report) -> O
         .hint("choose another name for a new cluster, or use --force to change this one"));
     }
     let source = match &options.mirror_of {
-        Some(source) => Some(options.source(source, &layout, json, report).await?),
+        Some(source) => Some(options.source(source, json, report).await?),
         None => None,
     };
     // New secrets would not fit the nodes that may run already.

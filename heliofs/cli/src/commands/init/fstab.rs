@@ -23,8 +23,13 @@ const TYPES: [&str; 2] = ["heliofs", "fuse.heliofs"];
 /// logins and cron only after its attempt, so that they do not write to the disk beneath.
 const AT_BOOT: [&str; 3] = ["_netdev", "nofail", "x-systemd.before=remote-fs.target"];
 
-/// With this option, a program that uses the directory waits for the mount anyway.
-const AUTOMOUNT: &str = "x-systemd.automount";
+/// Options that replace the last of those. Programs wait for an automount anyway, and a unit that the
+/// mount needs may itself start after remote-fs.target.
+const OWN_ORDER: [&str; 3] = [
+    "x-systemd.automount",
+    "x-systemd.requires",
+    "x-systemd.after",
+];
 
 /// Which volume where.
 #[derive(Args)]
@@ -85,14 +90,21 @@ impl Entry {
 
     fn line(&self) -> String {
         let given = self.options.iter().map(String::as_str);
-        let given = given.filter(|it| !it.is_empty() && !AT_BOOT.contains(it));
-        let is_automount = self.options.iter().any(|it| it == AUTOMOUNT);
-        let at_boot = if is_automount {
+        let given = given.filter(|it| !it.is_empty());
+        let has_own_order = self
+            .options
+            .iter()
+            .any(|it| OWN_ORDER.iter().any(|name| it.starts_with(name)));
+        let at_boot = if has_own_order {
             &AT_BOOT[..2]
         } else {
             &AT_BOOT
         };
-        let options: Vec<&str> = at_boot.iter().copied().chain(given).collect();
+        let options: Vec<&str> = at_boot
+            .iter()
+            .copied()
+            .chain(given.filter(|it| !at_boot.contains(it)))
+            .collect();
         let fields = [
             self.url.as_str(),
             directory_of(&self.directory),
@@ -101,6 +113,17 @@ impl Entry {
         .map(escape);
         let [url, directory, options] = fields;
         format!("{url}  {directory}  heliofs  {options}  0  0")
+    }
+
+    /// The first other line that [`Entry::write`] would replace or reject.
+    pub(super) fn conflict(&self, place: &Place) -> Outcome<Option<String>> {
+        let line = self.line();
+        Ok(
+            match merge(&place.read(FSTAB)?.unwrap_or_default(), &line) {
+                Ok(merged) => merged.replaced.into_iter().find(|old| *old != line),
+                Err(foreign) => Some(foreign),
+            },
+        )
     }
 
     /// Adds it to fstab, and installs the helpers of mount(8).

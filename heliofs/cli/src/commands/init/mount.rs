@@ -1,7 +1,7 @@
 //! `heliofs init mount`: installs a client's bundle, and mounts its volume now and at every boot.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use heliofs_sdk::internal::whole_file::PRIVATE;
@@ -20,23 +20,27 @@ pub(crate) struct Options {
     file: PathBuf,
     /// The mount point. It is created if it is missing.
     directory: String,
-    /// Additional mount options, separated by commas, such as cache-size=50G.
+    /// Additional mount options, separated by commas, such as cache-size=50G or
+    /// passphrase-file=FILE.
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
     #[command(flatten)]
     place: Place,
 }
 
-/// A mount from fstab would hide the files of a directory that was named by mistake.
-fn check_directory(directory: &str) -> Outcome {
-    let path = Path::new(directory);
-    if !path.exists()
-        || fuse_client::mount::containing(path)
-            .is_ok_and(|it| it.is_some_and(|it| it.mount_point == path))
-    {
-        return Ok(());
+/// Whether a volume is mounted there.
+///
+/// Errors: the directory has files, which a mount from fstab would hide.
+fn is_mounted(directory: &str) -> Outcome<bool> {
+    let Ok(path) = fs::canonicalize(directory) else {
+        return Ok(false);
+    };
+    let mount =
+        fuse_client::mount::containing(&path).while_(format_args!("inspect {directory}"))?;
+    if mount.is_some_and(|it| it.mount_point == path) {
+        return Ok(!fuse_client::mount::is_dead(&path));
     }
-    check_mount_point(directory, false).map(drop)
+    check_mount_point(directory, false).map(|_| false)
 }
 
 pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
@@ -63,8 +67,14 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
         options: mount_options,
     };
     entry.check(place)?;
-    if place.is_this_machine() {
-        check_directory(directory)?;
+    let is_mounted = place.is_this_machine() && is_mounted(directory)?;
+    let conflict = entry.conflict(place)?;
+    if let Some(line) = conflict.as_ref().filter(|_| !place.may_replace()) {
+        return Err(
+            Failure::new(format!("fstab has another entry for {directory}: {line}")).hint(
+                "use --force to replace it, and repeat the options that you want to keep with -o",
+            ),
+        );
     }
     let token = format!("{}\n", client.token);
     place.check(&token_file, token.as_bytes())?;
@@ -80,6 +90,12 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
     }
     if systemd::is_manager() {
         systemd::run("systemctl", ["daemon-reload"])?;
+    }
+    if is_mounted && conflict.is_some() {
+        report
+            .next
+            .push(format!("umount '{directory}' && mount '{directory}'"));
+        return Ok(());
     }
     systemd::run("mount", ["--target", directory])?;
     report

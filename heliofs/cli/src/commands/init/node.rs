@@ -1,5 +1,7 @@
 //! `heliofs init node`: installs a node's bundle, and starts the node.
 
+mod settings;
+
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -9,9 +11,8 @@ use heliofs_admin::cluster::nodes::{self, Nodes};
 use heliofs_sdk::internal::cluster_options;
 use heliofs_sdk::internal::whole_file::PRIVATE;
 use meta_client::{Cluster, MetaUrl, Token};
-use serde::Deserialize;
-use serde_json::json;
 
+use self::settings::Settings;
 use super::Report;
 use super::bundle::{Bundle, Node, Source};
 use super::creds::TOKEN;
@@ -43,30 +44,19 @@ pub(crate) struct Options {
     /// The address to listen on, if this host does not have the one that others use, as behind NAT
     /// [default: the node's address, or all addresses for a host name].
     #[arg(long, value_name = "ADDR")]
-    listen: Option<Listen>,
+    listen: Option<Listen<0>>,
     #[command(flatten)]
     place: Place,
 }
 
-/// The settings that a bundle decides. The operator may have changed the others.
-#[derive(Deserialize, PartialEq)]
-struct Membership {
-    advertise: String,
-    peers: Vec<String>,
-    mirror: Option<Mirror>,
-}
-
-#[derive(Deserialize, PartialEq)]
-struct Mirror {
-    of: String,
-}
-
 impl Options {
-    fn listen(&self, node: &Node) -> Outcome<Listen> {
-        let own: Listen = node.address.parse().map_err(Failure::usage)?;
-        if let Some(listen) = &self.listen {
-            return Ok(listen.clone());
-        }
+    /// `--listen`, with the node's port unless it has one.
+    fn given_listen(&self, own: &Listen) -> Option<Listen> {
+        self.listen.clone().map(|it| it.or_port(own.port()))
+    }
+
+    /// Errors: `own` is not an address of this host.
+    fn default_listen(&self, own: Listen) -> Outcome<Listen> {
         let mut local = Vec::new();
         if self.place.is_this_machine() {
             let hint = "use this host's own file, or give --listen if it is behind NAT";
@@ -89,54 +79,74 @@ impl Options {
         })
     }
 
-    /// The text of node.toml, or `None` if the present one stays.
-    fn configuration(&self, node: &Node) -> Outcome<Option<String>> {
-        let place = &self.place;
-        let found = place
+    /// The text of node.toml.
+    fn configuration(&self, node: &Node) -> Outcome<String> {
+        let (place, own) = (&self.place, node.address.parse().map_err(Failure::usage)?);
+        let listen = self.given_listen(&own);
+        let Some(found) = place
             .read(CONFIGURATION)?
-            .filter(|it| it != SETTINGS.as_bytes());
-        let wanted = Membership {
-            advertise: node.address.clone(),
-            peers: node.peers.clone(),
-            mirror: node.source.as_ref().map(|it| Mirror { of: it.url.clone() }),
+            .filter(|it| it != SETTINGS.as_bytes())
+        else {
+            let listen = listen.map_or_else(|| self.default_listen(own), Ok)?;
+            return Ok(Settings::new(node).updated(node, Some(&listen)));
         };
-        let fits =
-            |text: &Vec<u8>| toml::from_slice::<Membership>(text).is_ok_and(|it| it == wanted);
-        if found.as_ref().is_some_and(fits) && self.listen.is_none() {
+        let settings = Settings::of(node, &found).ok_or_else(|| {
+            let file = place.at(CONFIGURATION);
+            Failure::new(format!("{} is not the configuration of the node {own} with `peers`", file.display()))
+                .hint("use this host's own file; if its former node is gone for good, move that configuration and its data_dir away")
+        })?;
+        let text = settings.updated(node, listen.as_ref());
+        if text.as_bytes() != found && !place.may_replace() {
+            return Err(Failure::new(
+                "this would change the node's peers, source or listening address",
+            )
+            .hint("use --force to do so and restart the node; its other settings stay"));
+        }
+        Ok(text)
+    }
+
+    /// Returns the text of the seal key's file, unless that exists. It is never replaced.
+    fn seal_key(&self, node: &Node) -> Outcome<Option<String>> {
+        let Some(found) = self.place.read(SEAL_KEY)? else {
+            return Ok(Some(format!("{}\n", node.seal_key)));
+        };
+        // During a rotation, the file has several keys.
+        let is_known = |key: &str| node.seal_key.split_whitespace().any(|it| it == key);
+        if String::from_utf8_lossy(&found)
+            .split_whitespace()
+            .any(is_known)
+        {
             return Ok(None);
         }
-        let text = render(node, &self.listen(node)?);
-        if found.is_some() {
-            place.check(CONFIGURATION, text.as_bytes())?;
-        }
-        Ok(Some(text))
+        let file = self.place.at(SEAL_KEY);
+        Err(Failure::new(format!("{} has another seal key, without which a node's data is lost", file.display())).hint(format!(
+            "if you have rotated the key, put it into {}.seal-key and repeat `init cluster`; if this host has left its former cluster for good, move that file away",
+            node.cluster
+        )))
     }
 
     /// Changes nothing unless all files may be written.
     fn install(&self, node: &Node, report: &mut Report) -> Outcome {
-        let place = &self.place;
-        let (token, seal_key) = (format!("{}\n", node.token), format!("{}\n", node.seal_key));
-        if place
-            .read(SEAL_KEY)?
-            .is_some_and(|found| found != seal_key.as_bytes())
-        {
-            let file = place.at(SEAL_KEY);
-            return Err(Failure::new(format!("{} has another seal key, without which a node's data is lost", file.display()))
-                .hint("if this host has left that cluster for good, move that file and /var/lib/heliofs/node away"));
+        let (place, token) = (&self.place, format!("{}\n", node.token));
+        let (seal_key, configuration) = (self.seal_key(node)?, self.configuration(node)?);
+        for (path, text, original) in [
+            (TOKEN, &token, &format!("{}.token", node.cluster)),
+            (CA, &node.ca, &"ca.pem".to_owned()),
+        ] {
+            place.check(path, text.as_bytes()).map_err(|failure| {
+                failure.hint(format!("if the host's file is the newer one, copy it to {original} and repeat `init cluster`; otherwise use --force"))
+            })?;
         }
-        let configuration = self.configuration(node)?;
-        place.check(TOKEN, token.as_bytes())?;
-        place.check(CA, node.ca.as_bytes())?;
         let owner = Some(place.service_user()?);
         let source_token = node.source.as_ref().map(|it| format!("{}\n", it.token));
         for (path, text, mode, owner) in [
             (TOKEN, Some(&token), PRIVATE, owner),
-            (SEAL_KEY, Some(&seal_key), PRIVATE, owner),
+            (SEAL_KEY, seal_key.as_ref(), PRIVATE, owner),
             (SOURCE_TOKEN, source_token.as_ref(), PRIVATE, owner),
             (CA, Some(&node.ca), PUBLIC, None),
             (KEY, Some(&node.key), PRIVATE, owner),
             (CERTIFICATE, Some(&node.certificate), PUBLIC, None),
-            (CONFIGURATION, configuration.as_ref(), PUBLIC, None),
+            (CONFIGURATION, Some(&configuration), PUBLIC, None),
         ] {
             if let Some(text) = text {
                 place.replace(path, text.as_bytes(), mode, owner, report)?;
@@ -144,35 +154,6 @@ impl Options {
         }
         put_unit(place, NODE_UNIT, report)
     }
-}
-
-/// A JSON string or array of strings is also one in TOML.
-fn render(node: &Node, listen: &Listen) -> String {
-    let (peers, advertise) = (json!(node.peers), json!(node.address));
-    let mut text = format!(
-        "# Run `systemctl restart {UNIT}` after a change.
-data_dir = \"/var/lib/heliofs/node\"
-listen = \"{listen}\"
-advertise = {advertise}
-peers = {peers}
-token_file = \"{TOKEN}\"
-seal_key_file = \"{SEAL_KEY}\"
-# Serves /metrics and /ready.
-#metrics = \"127.0.0.1:7880\"
-
-[tls]
-ca = \"{CA}\"
-cert = \"{CERTIFICATE}\"
-required = true
-"
-    );
-    if let Some(source) = &node.source {
-        text += &format!(
-            "\n[mirror]\nof = {}\ntoken_file = \"{SOURCE_TOKEN}\"\n",
-            json!(source.url)
-        );
-    }
-    text
 }
 
 fn connect(peers: Vec<String>, token: &str) -> Outcome<Cluster> {
@@ -183,18 +164,17 @@ fn connect(peers: Vec<String>, token: &str) -> Outcome<Cluster> {
     ))
 }
 
-/// Returns the nodes that do not respond. If all do, it returns once they have a leader.
-async fn await_leader(cluster: &Cluster) -> Outcome<Vec<String>> {
+fn is_running(state: &Nodes) -> bool {
+    state.leader.is_some() && state.cluster_id.is_some()
+}
+
+/// Waits until a node does not respond, or all have a leader.
+async fn await_leader(cluster: &Cluster) -> Outcome<Nodes> {
     let deadline = Instant::now() + FORMED_WITHIN;
     loop {
         let state = Nodes::from_answers(&nodes::ask_each(cluster).await);
-        let silent = state.nodes.iter().filter_map(|it| match it {
-            nodes::Node::Unreachable { address, cause, .. } => Some(format!("{address} ({cause})")),
-            nodes::Node::Responding(_) => None,
-        });
-        let silent: Vec<String> = silent.collect();
-        if !silent.is_empty() || state.leader.is_some() && state.cluster_id.is_some() {
-            return Ok(silent);
+        if state.responding().count() < state.nodes.len() || is_running(&state) {
+            return Ok(state);
         }
         if Instant::now() >= deadline {
             return Err(Failure::new("all nodes respond, but they have no leader")
@@ -211,7 +191,7 @@ async fn await_mirror(cluster: &Cluster, source: &Source) -> Outcome<String> {
     let mut missing = listed.map_err(|error| {
         Failure::from(error)
             .context("reach the mirror's source")
-            .hint("the node keeps trying; check the network between the regions")
+            .hint("the node keeps trying; check the network between the regions, and repeat `init cluster` if the source was rebuilt")
     })?;
     let deadline = Instant::now() + MIRRORED_WITHIN;
     loop {
@@ -258,12 +238,26 @@ pub(super) async fn run(options: &Options, report: &mut Report) -> Outcome {
         .done
         .push(format!("{UNIT} is running, and starts at boot"));
     let (name, cluster) = (&node.cluster, connect(node.peers.clone(), &node.token)?);
-    let silent = await_leader(&cluster).await?;
-    if !silent.is_empty() {
-        report.done.push(format!(
-            "the cluster {name} is waiting for {}",
-            silent.join(" and ")
-        ));
+    let state = await_leader(&cluster).await?;
+    for other in &state.nodes {
+        if let nodes::Node::Unreachable { address, cause, .. } = other {
+            if *address == node.address && options.listen.is_none() {
+                return Err(Failure::new(format!(
+                    "this node cannot be used at {address}: {cause}"
+                ))
+                .hint(format!(
+                    "check the firewall, and that {name}.token has the cluster's present token"
+                )));
+            }
+            report
+                .done
+                .push(format!("{address} does not respond: {cause}"));
+        }
+    }
+    if !is_running(&state) {
+        report
+            .done
+            .push(format!("the cluster {name} is waiting for its other nodes"));
         return Ok(());
     }
     report.done.push(format!("the cluster {name} is running"));

@@ -6,7 +6,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use heliofs_admin::cluster::tokens::{self, CreateOptions};
 use heliofs_sdk::internal::cluster_options;
 use heliofs_sdk::internal::whole_file::{PRIVATE, write};
 use meta_client::{Cluster, Token, text};
@@ -14,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Report;
 use crate::show::failure::{Failure, Outcome, While};
-use crate::show::progress::Bars;
 use crate::show::units;
 
 /// Where they are.
@@ -131,10 +129,20 @@ impl Secrets {
         Ok(self.read(name)?.trim().to_owned())
     }
 
-    /// Whether the file of a host has this secret. Such a file is written only after its token was
-    /// registered, so a cluster that lacks the token has revoked it.
-    pub(super) fn has_issued(&self, file: &str, secret: &str) -> Outcome<bool> {
-        Ok(self.find(file)?.is_some_and(|text| text.contains(secret)))
+    /// Errors: the CA is gone although it has signed certificates here. A new one would not fit them.
+    pub(super) fn check_ca(&self) -> Outcome {
+        let doing = || format!("list {}", self.dir.display());
+        for entry in fs::read_dir(&self.dir).while_(doing())? {
+            if entry
+                .while_(doing())?
+                .path()
+                .extension()
+                .is_some_and(|it| it == "cluster")
+            {
+                return self.read("ca.pem").map(drop);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn layout(&self, cluster: &str) -> Outcome<Layout> {
@@ -153,33 +161,4 @@ impl Secrets {
             cluster_options(Some(self.path("ca.pem")))?,
         ))
     }
-}
-
-/// Registers `secret` as the token `name`, unless an earlier run has.
-pub(super) async fn register(
-    cluster: &Cluster,
-    (name, secret): (&str, &str),
-    options: CreateOptions,
-    json: bool,
-) -> Outcome {
-    let secret = Token::new(secret)?;
-    if tokens::list(cluster)
-        .await?
-        .iter()
-        .any(|it| it.name == name)
-    {
-        let holder = Cluster::new(cluster.peers(), secret, cluster.options().clone());
-        return holder.list_volumes().await.map(drop).map_err(|error| {
-            Failure::new(format!("the cluster has a token `{name}`, but does not accept this directory's secret for it: {error}"))
-                .hint("restore the secret's file, or revoke that token with `heliofs admin delete token`")
-        });
-    }
-    let options = CreateOptions {
-        name: Some(name.to_owned()),
-        secret: Some(secret),
-        ..options
-    };
-    tokens::create(cluster, options, &Bars { json })
-        .await
-        .map(drop)
 }

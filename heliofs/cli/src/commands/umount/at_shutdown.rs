@@ -48,8 +48,15 @@ fn unmount_where_free(note: &MountNote) -> Outcome {
         return Ok(());
     }
     for place in places.iter().rev() {
-        if fuse_client::device_at(place).as_ref() == Some(device) {
-            match fuse_client::mount::unmount(place, false) {
+        if fuse_client::device_at(place).as_ref() != Some(device) {
+            continue;
+        }
+        // A mount below it keeps it busy, and systemd may leave that one for after the network.
+        let mut below =
+            fuse_client::mount::mount_points_below(place).while_("read the mount table")?;
+        below.retain(|it| it != place);
+        for mount_point in below.iter().rev().chain([place]) {
+            match fuse_client::mount::unmount(mount_point, false) {
                 Ok(()) | Err(MountError::Busy(_)) => {}
                 Err(error) => tracing::warn!(%error, "cannot unmount; trying again"),
             }

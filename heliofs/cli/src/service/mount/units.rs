@@ -6,19 +6,24 @@
 //! 2. The *gate*, which runs nothing. With `nofail`, no other rule makes the next step wait for them.
 //! 3. systemd's own mount unit, after the services that require it. That fails if the mount is busy.
 //! 4. The *stopper*, which waits until the mount is free, and until its process has flushed and exited.
-//! 5. The network, and a node or a proxy on the same host.
+//! 5. The network, a node on the same host, local disks, and whatever else the mount unit needs.
 //!
 //! The processes run in a scope of their own, so that they do not end with the login that started
 //! them. That scope has no ordering itself, because its start would then wait for the network, and
 //! cloud-init runs `mount -a` from a unit for which the network waits.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::slice;
 
 use super::program;
 use crate::service::systemd;
 use crate::show::failure::Outcome;
 use crate::show::{output, units};
+
+/// Logins and cron are ordered after this.
+const USERS: &str = "remote-fs.target";
 
 /// Longer than `heliofs mount-stop` can take.
 const STOP_TIMEOUT: &str = "200s";
@@ -33,12 +38,9 @@ pub(crate) struct Units {
 }
 
 impl Units {
-    /// Returns `None` if the mount stays in the unit of its caller. A service that runs `heliofs mount`
-    /// owns that process, and might count as stopped without it.
+    /// Returns `None` if the mount stays in the unit of its caller.
     pub(crate) fn plan(mount_point: &Path, is_from_fstab: bool) -> Option<Self> {
-        let is_of_service =
-            || systemd::unit_of(std::process::id()).is_some_and(|unit| unit.ends_with(".service"));
-        if !systemd::is_manager() || !is_from_fstab && is_of_service() {
+        if !systemd::is_manager() || !is_from_fstab && is_owned_by_service() {
             return None;
         }
         let scope = scope_options().inspect_err(|failure| {
@@ -69,24 +71,31 @@ impl Units {
             "--suffix=mount".as_ref(),
             self.mount_point.as_os_str(),
         ];
-        let mount = quote(&systemd::run("systemd-escape", arguments)?);
-        let program = quote(&program::installed()?.to_string_lossy());
-        // `@` sets the program's name, because it behaves differently as `mount.heliofs`.
-        let stopper = [
-            "After=network.target network-online.target remote-fs-pre.target".to_owned(),
+        let unit = systemd::run("systemd-escape", arguments)?;
+        let needed = systemd::show("After", slice::from_ref(&unit))?;
+        let (mount, program) = (
+            quote(&unit),
+            quote(&program::installed()?.to_string_lossy()),
+        );
+        let mut stopper = vec![
+            "After=network.target network-online.target remote-fs-pre.target local-fs.target"
+                .to_owned(),
             format!("Before={mount}"),
+            // `@` sets the program's name, because it behaves differently as `mount.heliofs`.
             format!("ExecStop=@{program} heliofs mount-stop {}.scope", self.stem),
             format!("TimeoutStopSec={STOP_TIMEOUT}"),
         ];
+        stopper.extend(needed.iter().map(|it| format!("After={}", quote(it))));
         self.start(
             "-stopper.service",
             "Final flush of the heliofs mount",
             &stopper,
         )?;
-        let gate = [
-            format!("After={mount}"),
-            "Before=remote-fs.target".to_owned(),
-        ];
+        // The gate would close a cycle, which systemd breaks by skipping any one of its steps.
+        if leads_to(USERS, needed)? {
+            return Ok(());
+        }
+        let gate = [format!("After={mount}"), format!("Before={USERS}")];
         self.start("-gate.service", "Users of the heliofs mount", &gate)
     }
 
@@ -122,21 +131,51 @@ impl Units {
     }
 }
 
+/// Whether this process is in a service that would stop the mount with itself, or that would count as
+/// stopped without it. Others, such as cron and sshd, leave their processes behind.
+fn is_owned_by_service() -> bool {
+    let unit = systemd::unit_of(std::process::id()).filter(|it| it.ends_with(".service"));
+    unit.is_some_and(|unit| {
+        let is = |property: &str, values: &[&str]| {
+            let found = systemd::show(property, slice::from_ref(&unit));
+            found.is_ok_and(|found| found.iter().any(|it| values.contains(&it.as_str())))
+        };
+        !is("KillMode", &["process", "none"]) || is("Type", &["forking"])
+    })
+}
+
+/// Whether one of `units` is `target`, or is ordered after it through any others.
+fn leads_to(target: &str, mut units: Vec<String>) -> Outcome<bool> {
+    let mut seen = BTreeSet::new();
+    loop {
+        units.retain(|unit| seen.insert(unit.clone()));
+        if units.is_empty() || seen.contains(target) {
+            return Ok(seen.contains(target));
+        }
+        units = systemd::show("After", &units)?;
+    }
+}
+
 /// Finds the options with which this systemd starts a scope.
 fn scope_options() -> Outcome<Vec<String>> {
-    let tried = |more: Option<&str>| -> Outcome<Vec<String>> {
-        let options = [
-            "--scope",
-            "--quiet",
-            "--collect",
-            "--property=DefaultDependencies=no",
-        ];
-        let options: Vec<&str> = options.into_iter().chain(more).collect();
-        systemd::run("systemd-run", options.iter().chain(&["/bin/true"]))?;
-        Ok(options.into_iter().map(str::to_owned).collect())
-    };
-    // Newer versions would stop the keeper when its worker runs out of memory. Older ones reject this.
-    tried(Some("--property=OOMPolicy=continue")).or_else(|_| tried(None))
+    let mut options = vec![
+        "--scope",
+        "--quiet",
+        "--collect",
+        "--property=DefaultDependencies=no",
+        // Versions from 253 on would stop the keeper when its worker runs out of memory.
+        "--property=OOMPolicy=continue",
+        // Versions from 254 on know this, and later ones would expand a `$` in a path.
+        "--expand-environment=no",
+    ];
+    let required = options.len() - 2;
+    while let Err(failure) = systemd::run("systemd-run", options.iter().chain(&["/bin/true"])) {
+        if options.len() == required {
+            return Err(failure);
+        }
+        options.pop();
+    }
+    Ok(options.into_iter().map(str::to_owned).collect())
 }
 
 /// One word of a property. Source: systemd.syntax(7), "Quoting".
