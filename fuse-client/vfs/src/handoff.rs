@@ -10,6 +10,7 @@
 
 mod losses;
 mod recovery;
+mod released;
 mod replay;
 mod session;
 mod slots;
@@ -66,10 +67,14 @@ impl Coherence {
     /// Errors: no memory or file descriptor is left.
     #[doc(hidden)]
     pub fn share_state(&self) -> io::Result<SharedState> {
-        let log = self.keep_log()?;
+        let (log, heap) = (self.keep_log()?, self.keep_heap()?);
+        Ok(SharedState { log, heap })
+    }
+
+    fn keep_heap(&self) -> io::Result<File> {
         let (buffer, heap) = SharedBuffer::create(self.budget.bytes_max(), &self.log())?;
         self.inodes.shared.get_or_init(|| Arc::new(buffer));
-        Ok(SharedState { log, heap })
+        Ok(heap)
     }
 
     fn keep_log(&self) -> io::Result<File> {
@@ -105,9 +110,17 @@ impl HandOff<'_> {
 
     /// Adds the session, its locks and the deferred operations to the log, before the first request.
     pub fn complete_log(self) {
-        let (session, coherence) = (self.0.session(), &self.0.cx.coherence);
-        record_session(&session, &coherence.log());
-        let operations = QueueLog::new(&coherence.log(), session.mount());
+        self.log_session();
+        self.log_operations();
+    }
+
+    fn log_session(self) {
+        record_session(&self.0.session(), &self.0.cx.coherence.log());
+    }
+
+    fn log_operations(self) {
+        let coherence = &self.0.cx.coherence;
+        let operations = QueueLog::new(&coherence.log(), self.0.session().mount());
         coherence.ahead.lock().queue.keep_log(operations);
     }
 

@@ -25,13 +25,18 @@ const CORE_LEVEL_MOUNTS: u32 = 11;
 ///
 /// Errors: the log cannot be trusted.
 pub fn inodes_at_risk(log: &File) -> io::Result<Vec<u64>> {
+    Ok(replay_of_abandoned(log)?.snapshot.at_risk())
+}
+
+/// What is left of `log` without its operations and its write buffer.
+pub(super) fn replay_of_abandoned(log: &File) -> io::Result<Replay> {
     let mut replay = Replay::of(log::read(log)?);
     replay.lose_operations();
     for mut file in std::mem::take(&mut replay.dirty) {
         file.lose_bytes();
         replay.lose_data(file.is_lost().then_some(file.facts.ino));
     }
-    Ok(replay.snapshot.at_risk())
+    Ok(replay)
 }
 
 impl Coherence {
@@ -43,18 +48,29 @@ impl Coherence {
         self: &Arc<Self>,
         previous: SharedState,
     ) -> io::Result<(Crashed, SharedState)> {
-        let mut replay = Replay::of(log::read(&previous.log)?);
-        let (log, dirty) = (self.keep_log()?, std::mem::take(&mut replay.dirty));
+        let log = self.keep_log()?;
+        let (crashed, heap) = self.inherit_heap(previous.log, previous.heap)?;
+        Ok((crashed, SharedState { log, heap }))
+    }
+
+    /// Takes over the `heap` that the previous worker's `log` describes.
+    pub(super) fn inherit_heap(
+        self: &Arc<Self>,
+        log: File,
+        heap: File,
+    ) -> io::Result<(Crashed, File)> {
+        let mut replay = Replay::of(log::read(&log)?);
+        let dirty = std::mem::take(&mut replay.dirty);
         let (buffer, heap, lost) =
-            SharedBuffer::inherit(self.budget.bytes_max(), &self.log(), previous.heap, dirty)?;
+            SharedBuffer::inherit(self.budget.bytes_max(), &self.log(), heap, dirty)?;
         self.inodes.shared.get_or_init(|| Arc::new(buffer));
         let crashed = Crashed {
             coherence: self.clone(),
-            log: previous.log,
+            log,
             replay,
             lost,
         };
-        Ok((crashed, SharedState { log, heap }))
+        Ok((crashed, heap))
     }
 }
 
@@ -68,6 +84,15 @@ pub struct Crashed {
 }
 
 impl Crashed {
+    pub(super) fn without_heap(coherence: Arc<Coherence>, log: File) -> io::Result<Self> {
+        Ok(Self {
+            coherence,
+            replay: replay_of_abandoned(&log)?,
+            log,
+            lost: Vec::new(),
+        })
+    }
+
     /// Continues its session in the cluster of `template`. If that has ended, the caller begins one
     /// from `template` with the snapshot's opens. A [`Recovery`] must follow.
     ///
@@ -78,39 +103,48 @@ impl Crashed {
         is_same_epoch: bool,
         generation: u64,
     ) -> io::Result<(Option<Session>, Snapshot)> {
-        if is_same_epoch {
-            template.act_as(MountId(self.replay.backlog.mount));
-            if self.replay.backlog.batch.is_some()
-                && template.settings().core_level < CORE_LEVEL_MOUNTS
-            {
-                tracing::error!(
-                    "cannot recover the deferred operations, because a batch could take effect twice below feature version {CORE_LEVEL_MOUNTS}; see `heliofs losses`"
-                );
-                self.replay.lose_operations();
-            }
-        } else {
-            // A forced promotion may have lost commits, and nobody remembers which were whose. The
-            // session's id could be another client's by now.
-            self.replay.lose_operations();
-            self.replay.session = None;
-            for file in &mut self.replay.snapshot.files {
-                file.is_broken |= file.is_writable;
-            }
+        if !is_same_epoch {
+            return Ok((None, self.leave_epoch()));
         }
-        self.replay.lose_data(std::mem::take(&mut self.lost));
+        template.act_as(MountId(self.replay.backlog.mount));
+        if self.replay.backlog.batch.is_some() && template.settings().core_level < CORE_LEVEL_MOUNTS
+        {
+            tracing::error!(
+                "cannot recover the deferred operations, because a batch could take effect twice below feature version {CORE_LEVEL_MOUNTS}; see `heliofs losses`"
+            );
+            self.replay.lose_operations();
+        }
         self.plan_recovery();
         let session = self.continue_session(template, generation).await?;
         if session.is_none() {
-            let fence = self.replay.fence();
-            for file in &mut self.replay.snapshot.files {
-                file.is_broken |= fence.stops(file.ino, file.is_writable);
-            }
-            self.coherence.fence_inherited(&fence);
+            self.fence();
         }
         Ok((session, self.replay.snapshot))
     }
 
+    /// A forced promotion may have lost commits, and nobody remembers which were whose. The session's
+    /// ID could be another client's by now.
+    pub(super) fn leave_epoch(mut self) -> Snapshot {
+        self.replay.lose_operations();
+        for file in &mut self.replay.snapshot.files {
+            file.is_broken |= file.is_writable;
+        }
+        self.plan_recovery();
+        self.fence();
+        self.replay.snapshot
+    }
+
+    /// Stops the files that the locks of the ended session may have protected.
+    fn fence(&mut self) {
+        let fence = self.replay.fence();
+        for file in &mut self.replay.snapshot.files {
+            file.is_broken |= fence.stops(file.ino, file.is_writable);
+        }
+        self.coherence.fence_inherited(&fence);
+    }
+
     fn plan_recovery(&mut self) {
+        self.replay.lose_data(std::mem::take(&mut self.lost));
         let backlog = std::mem::take(&mut self.replay.backlog);
         let snapshot = &mut self.replay.snapshot;
         for operation in &backlog.operations {

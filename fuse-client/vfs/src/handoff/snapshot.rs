@@ -101,7 +101,7 @@ impl Snapshot {
     }
 
     /// The inodes that `heliofs losses` would list, in order.
-    pub(super) fn at_risk(&self) -> Vec<u64> {
+    pub fn at_risk(&self) -> Vec<u64> {
         let is_listed = |it: &&SavedLoss| Loss::decode(it.loss).has(Flag::List);
         let lost = self.losses.iter().filter(is_listed).map(|it| it.ino);
         Vec::from_iter(lost.collect::<BTreeSet<u64>>())

@@ -273,7 +273,7 @@ async fn open_buckets(
         })?;
     if let Some(second) = &second {
         let bucket = blockstore::Bucket::open(second, prefix, &quick)?;
-        copying::check_second(welcome, &bucket, second).await?;
+        copying::check_source_bucket(welcome, &bucket, second).await?;
     }
     if let Some(mirror) = &home.mirror {
         mirror.check(welcome).await?;

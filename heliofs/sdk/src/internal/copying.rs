@@ -132,13 +132,24 @@ const SECOND_WITHIN: Duration = Duration::from_secs(3);
 /// reuse it once it is retired. Reads verify that each object is of this volume.
 ///
 /// Errors: it is another volume's.
-pub async fn check_second(welcome: &Welcome, bucket: &Bucket, second: &StorageConfig) -> Result {
+pub async fn check_source_bucket(
+    welcome: &Welcome,
+    bucket: &Bucket,
+    second: &StorageConfig,
+) -> Result {
     let is_recorded = (welcome.second.as_ref()).is_some_and(|it| it.bucket == second.bucket);
     if is_recorded && !welcome.mirror {
         return Ok(());
     }
+    check_second(bucket, &second.uuid).await
+}
+
+/// Like [`check_source_bucket`], whatever the address is.
+///
+/// Errors: it is not the bucket of the volume `uuid`.
+pub async fn check_second(bucket: &Bucket, uuid: &str) -> Result {
     match tokio::time::timeout(SECOND_WITHIN, bucket.owner()).await {
-        Ok(Ok(Some(owner))) if Relation::of(&owner, &second.uuid) != Relation::Data => {
+        Ok(Ok(Some(owner))) if Relation::of(&owner, uuid) != Relation::Data => {
             return Err(Error::new(format!(
                 "the source bucket belongs to another volume, which has the uuid {owner}"
             ))

@@ -54,7 +54,7 @@ impl Tasks {
             let checked = copying::open(&welcome, &storage, second, &store_options)?;
             // One that is another's must be noticed before anything is put into it.
             copied.own.check_marker(&storage.uuid).await?;
-            copying::check_second(&welcome, &copied.second, second).await?;
+            copying::check_source_bucket(&welcome, &copied.second, second).await?;
             let own = Bucket::open(&storage, &welcome.prefix, &store_options)?;
             open.own
                 .extend([&own, &copied.own, &checked.own].map(Bucket::reach));
