@@ -25,7 +25,7 @@ trap 'sleep \$1; cp -r $WORK/shared/work $PLACE/\$2; exit' TERM
 systemd-notify --ready
 sleep infinity & wait
 END
-saver() { unit $HOST "$1.service" '[Unit]' "$3" '[Service]' Type=notify NotifyAccess=all "ExecStart=bash /root/save $2 $1" "${@:4}"; }
+saver() { unit $HOST "$1.service" '[Unit]' "$3" '[Service]' Type=notify NotifyAccess=all KillMode=mixed "ExecStart=bash /root/save $2 $1" "${@:4}"; }
 saver requiring 1 RequiresMountsFor=$PLACE
 # Logins and cron are ordered like this.
 saver job 3 After=remote-fs.target

@@ -86,6 +86,9 @@ check_later_changes() {
     rejects 'other rights' heliofs init client photos west --name guest --dir "$SECRETS"
     as west admin delete token helio://10.1.0.1 guest
     rejects revoked heliofs init client photos west --name guest --read-only --dir "$SECRETS"
+    heliofs init client photos west east --name visitor --dir "$SECRETS"
+    as west admin delete token helio://10.1.0.1 visitor
+    as east admin delete token helio://10.2.0.1 visitor
 }
 
 check_reboots_and_promotion() {
@@ -104,6 +107,12 @@ check_rebuild() {
     heliofs init cluster west 10.1.0.{1,2,3} --mirror-of east --force --dir "$SECRETS"
     for node in 10.1.0.{1,2,3}; do on "$node" heliofs init node - --force <"$SECRETS/west-$node.node"; done
     heliofs init client photos west east --dir "$SECRETS"
+    # The rebuilt region has forgotten both revocations, and only one of them is known in the east.
+    rejects 'revoked at east' heliofs init client photos west --name visitor --dir "$SECRETS"
+    cp "$SECRETS/guest.client-token" revoked-token
+    heliofs init client photos west --name guest --read-only --dir "$SECRETS"
+    heliofs status helio://10.1.0.1/photos --token-file "$SECRETS/guest.client-token" --tls-ca "$SECRETS/ca.pem" --json >/dev/null
+    rejects token heliofs status helio://10.1.0.1/photos --token-file revoked-token --tls-ca "$SECRETS/ca.pem"
     heliofs init cluster east 10.2.0.{1,2,3} --mirror-of west --dir "$SECRETS"
     on 10.2.0.1 heliofs init node - <"$SECRETS/east-10.2.0.1.node"
     on 10.1.0.9 "umount --force /photos; mount /photos; cmp /photos/data $WORK/shared/data"

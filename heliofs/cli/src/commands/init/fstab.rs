@@ -94,7 +94,7 @@ impl Entry {
         let has_own_order = self
             .options
             .iter()
-            .any(|it| OWN_ORDER.iter().any(|name| it.starts_with(name)));
+            .any(|it| OWN_ORDER.contains(&it.split_once('=').map_or(it.as_str(), |it| it.0)));
         let at_boot = if has_own_order {
             &AT_BOOT[..2]
         } else {
@@ -244,6 +244,22 @@ mod tests {
             String::from_utf8(merged.text).unwrap(),
             merged.replaced.len(),
         )
+    }
+
+    #[test]
+    fn logins_wait_for_the_mount_unless_an_option_orders_it() {
+        for (option, waits) in [
+            ("x-systemd.requires-mounts-for=/cache", true),
+            ("x-systemd.requires=vpn.service", false),
+            ("x-systemd.automount", false),
+        ] {
+            let entry = Entry {
+                url: "helio://a/v".to_owned(),
+                directory: "/photos".to_owned(),
+                options: vec![option.to_owned()],
+            };
+            assert_eq!(entry.line().contains(AT_BOOT[2]), waits, "{option}");
+        }
     }
 
     #[test]

@@ -39,6 +39,13 @@ struct Issued {
     cluster_ids: BTreeMap<String, u32>,
 }
 
+async fn cluster_id(region: &str, cluster: &Cluster) -> Outcome<u32> {
+    nodes::status(cluster).await?.cluster_id.ok_or_else(|| {
+        Failure::new(format!("the cluster {region} has not formed yet"))
+            .hint("run `heliofs init node` on all of its hosts")
+    })
+}
+
 impl Request<'_> {
     /// Returns the secret. No cluster gets it unless all of them may.
     pub(super) async fn issue(
@@ -59,37 +66,31 @@ impl Request<'_> {
         let mut lacking = Vec::new();
         for region in self.regions {
             let cluster = secrets.connect(region)?;
-            let id = nodes::status(&cluster).await?.cluster_id.ok_or_else(|| {
-                Failure::new(format!("the cluster {region} has not formed yet"))
-                    .hint("run `heliofs init node` on all of its hosts")
-            })?;
+            let id = cluster_id(region, &cluster).await?;
             let rights = self.rights_at(region, &cluster).await?;
             if *issued.rights.get_or_insert(rights) != rights {
                 return Err(Failure::new(format!(
                     "the token `{}` was issued for another volume or with other rights",
                     self.name
                 ))
-                .hint("choose another name with --name"));
+                .hint(format!(
+                    "choose another name with --name, or remove {} if nobody uses it any more",
+                    secrets.path(self.file).display()
+                )));
             }
-            if !self
+            if self
                 .is_registered(region, &cluster, secret.as_ref())
                 .await?
             {
-                if issued.cluster_ids.get(region) == Some(&id) {
-                    return Err(Failure::new(format!(
-                        "the token `{}` was revoked at {region}",
-                        self.name
-                    ))
-                    .hint(format!(
-                        "to issue a new secret, revoke it in all regions and remove {}",
-                        secrets.path(self.file).display()
-                    )));
-                }
+                // An interrupted run may have registered it without recording that.
+                issued.cluster_ids.insert(region.clone(), id);
+            } else {
                 lacking.push((region, id, cluster));
-                continue;
             }
-            // An interrupted run may have registered it without recording that.
-            issued.cluster_ids.insert(region.clone(), id);
+        }
+        if !lacking.is_empty() && self.has_lapsed(secrets, &issued, secret.as_ref()).await? {
+            secrets.remove(self.file)?;
+            issued.cluster_ids.clear();
         }
         // First, so that a new secret never meets the record of an earlier one.
         secrets.write_json(&record, &issued, &mut Report::default())?;
@@ -113,6 +114,42 @@ impl Request<'_> {
                 .push(format!("registered the token {} at {region}", self.name));
         }
         Ok(secret)
+    }
+
+    /// Whether all clusters that had the secret were rebuilt. It may have been revoked before, so it
+    /// must not return.
+    ///
+    /// Errors: a cluster has revoked it, or none can confirm it while one cannot be asked.
+    async fn has_lapsed(
+        &self,
+        secrets: &Secrets,
+        issued: &Issued,
+        secret: Option<&Token>,
+    ) -> Outcome<bool> {
+        let file = secrets.path(self.file);
+        let hint = format!(
+            "to issue a new secret, revoke it in all regions and remove {}",
+            file.display()
+        );
+        let (mut is_confirmed, mut unreachable) = (false, None);
+        for (region, former_id) in &issued.cluster_ids {
+            let cluster = secrets.connect(region)?;
+            match cluster_id(region, &cluster).await {
+                Err(failure) => {
+                    unreachable = Some(failure.context(format!("ask {region} about the token")))
+                }
+                Ok(_) if self.is_registered(region, &cluster, secret).await? => is_confirmed = true,
+                Ok(id) if id == *former_id => {
+                    let revoked = format!("the token `{}` was revoked at {region}", self.name);
+                    return Err(Failure::new(revoked).hint(hint));
+                }
+                Ok(_) => {}
+            }
+        }
+        match unreachable {
+            Some(failure) if !is_confirmed => Err(failure.hint(hint)),
+            _ => Ok(!is_confirmed && !issued.cluster_ids.is_empty()),
+        }
     }
 
     async fn rights_at(&self, region: &str, cluster: &Cluster) -> Outcome<Rights> {
@@ -145,8 +182,11 @@ impl Request<'_> {
             return Ok(false);
         }
         let taken = |why: String| {
-            Failure::new(format!("{region} already has a token `{}`, and {} {why}", self.name, self.file))
-                .hint("choose another name, restore that file, or revoke the token with `heliofs admin delete token`")
+            Failure::new(format!(
+                "{region} already has a token `{}`, and {} {why}",
+                self.name, self.file
+            ))
+            .hint("restore that file, or revoke the token with `heliofs admin delete token`")
         };
         let secret = secret.ok_or_else(|| taken("is missing".to_owned()))?;
         let holder = Cluster::new(cluster.peers(), secret.clone(), cluster.options().clone());

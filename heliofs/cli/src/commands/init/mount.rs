@@ -91,10 +91,12 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
     if systemd::is_manager() {
         systemd::run("systemctl", ["daemon-reload"])?;
     }
-    if is_mounted && conflict.is_some() {
-        report
-            .next
-            .push(format!("umount '{directory}' && mount '{directory}'"));
+    if is_mounted {
+        report.done.push(format!(
+            "a volume is already mounted at {directory}; a changed entry applies to the next mount"
+        ));
+        let remount = conflict.map(|_| format!("umount '{directory}' && mount '{directory}'"));
+        report.next.extend(remount);
         return Ok(());
     }
     systemd::run("mount", ["--target", directory])?;

@@ -120,7 +120,7 @@ impl Options {
         }
         let file = self.place.at(SEAL_KEY);
         Err(Failure::new(format!("{} has another seal key, without which a node's data is lost", file.display())).hint(format!(
-            "if you have rotated the key, put it into {}.seal-key and repeat `init cluster`; if this host has left its former cluster for good, move that file away",
+            "if the host has the newer key, put it into {}.seal-key and repeat `init cluster`, and if it has the older one, rotate it there; if it has left its former cluster for good, move that file and the node's data directory away",
             node.cluster
         )))
     }

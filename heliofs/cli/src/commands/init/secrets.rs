@@ -117,6 +117,11 @@ impl Secrets {
         self.write(name, &(text + "\n"), report)
     }
 
+    pub(super) fn remove(&self, name: &str) -> Outcome {
+        let path = self.path(name);
+        fs::remove_file(&path).while_(format_args!("remove {}", path.display()))
+    }
+
     /// The secret in a file, which gets a new one if it is missing.
     pub(super) fn secret(&self, name: &str, report: &mut Report) -> Outcome<String> {
         if self.find(name)?.is_none() {

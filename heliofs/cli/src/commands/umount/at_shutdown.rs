@@ -26,7 +26,7 @@ pub(crate) fn run(scope: &str) -> Outcome {
     };
     let deadline = Instant::now() + FREE_WITHIN;
     while Instant::now() < deadline {
-        unmount_where_free(&note)?;
+        unmount_where_free(&note, deadline)?;
         if ends_within(&note, RETRY_EVERY) {
             return note.take_end().map_or(Ok(()), Err);
         }
@@ -38,7 +38,7 @@ pub(crate) fn run(scope: &str) -> Outcome {
 }
 
 /// A busy mount is not detached, because its programs would then write to the disk beneath it.
-fn unmount_where_free(note: &MountNote) -> Outcome {
+fn unmount_where_free(note: &MountNote, deadline: Instant) -> Outcome {
     let Some(device) = &note.device else {
         return Ok(());
     };
@@ -56,6 +56,10 @@ fn unmount_where_free(note: &MountNote) -> Outcome {
             fuse_client::mount::mount_points_below(place).while_("read the mount table")?;
         below.retain(|it| it != place);
         for mount_point in below.iter().rev().chain([place]) {
+            // Without the cluster, each path below the mount takes until an I/O timeout.
+            if Instant::now() >= deadline {
+                return Ok(());
+            }
             match fuse_client::mount::unmount(mount_point, false) {
                 Ok(()) | Err(MountError::Busy(_)) => {}
                 Err(error) => tracing::warn!(%error, "cannot unmount; trying again"),
