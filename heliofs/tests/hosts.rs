@@ -47,6 +47,7 @@ reboots!(
     a_unit_that_the_network_waits_for_can_mount,
     a_service_keeps_the_mount_that_it_starts,
     a_mount_from_cron_outlives_its_programs,
+    a_mount_warns_if_systemd_does_not_answer,
     a_busy_mount_keeps_the_tunnel_that_it_requires,
     a_mount_below_a_volume_does_not_delay_its_end,
 );

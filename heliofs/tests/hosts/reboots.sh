@@ -123,6 +123,15 @@ a_mount_from_cron_outlives_its_programs() {
     outlives_its_programs 'systemctl daemon-reload; systemctl start cron'
 }
 
+a_mount_warns_if_systemd_does_not_answer() {
+    mkdir "$ROOT/root/broken"
+    ln -s /bin/false "$ROOT/root/broken/systemctl"
+    unit $HOST cron.service '[Service]' KillMode=process Type=oneshot RemainAfterExit=yes Environment=PATH=/root/broken:/usr/bin \
+        "ExecStart=heliofs mount -d $URL $PLACE" StandardError=file:/root/said
+    on $HOST "systemctl daemon-reload; systemctl start cron; findmnt -t fuse.heliofs $PLACE"
+    grep 'warning: a shutdown may end this mount before its programs: systemctl failed' "$ROOT/root/said"
+}
+
 a_busy_mount_keeps_the_tunnel_that_it_requires() {
     unit $HOST tunnel.service '[Unit]' 'After=network.target remote-fs.target' \
         '[Service]' Type=oneshot RemainAfterExit=yes ExecStart=true 'ExecStop=ip link set eth0 down'

@@ -237,7 +237,12 @@ fn start_in_background(
     environment: Vec<(&'static str, OsString)>,
 ) -> Outcome<(u32, serde_json::Value)> {
     let hides_files = std::fs::read_dir(mount_point).is_ok_and(|mut it| it.next().is_some());
-    let units = Units::plan(mount_point, options.from_fstab);
+    let units = Units::plan(mount_point, options.from_fstab).unwrap_or_else(|failure| {
+        output::note(format_args!(
+            "warning: a shutdown may end this mount before its programs: {failure}"
+        ));
+        None
+    });
     let launcher = units.as_ref().map(Units::launcher).unwrap_or_default();
     let started = background::spawn(launcher, arguments, environment)?;
     if let Some(Err(failure)) = units.map(|it| it.order_shutdown()) {

@@ -39,20 +39,17 @@ pub(crate) struct Units {
 
 impl Units {
     /// Returns `None` if the mount stays in the unit of its caller.
-    pub(crate) fn plan(mount_point: &Path, is_from_fstab: bool) -> Option<Self> {
-        if !systemd::is_manager() || !is_from_fstab && is_owned_by_service() {
-            return None;
+    ///
+    /// Errors: systemd does not answer, or cannot start a scope.
+    pub(crate) fn plan(mount_point: &Path, is_from_fstab: bool) -> Outcome<Option<Self>> {
+        if !systemd::is_manager() || !is_from_fstab && is_owned_by_service()? {
+            return Ok(None);
         }
-        let scope = scope_options().inspect_err(|failure| {
-            output::note(format_args!(
-                "warning: a shutdown may end this mount before its programs: {failure}"
-            ));
-        });
-        Some(Self {
+        Ok(Some(Self {
             stem: format!("heliofs-mount-{}", &units::random_hex()[..8]),
             mount_point: mount_point.to_owned(),
-            scope: scope.ok()?,
-        })
+            scope: scope_options()?,
+        }))
     }
 
     /// The words to put before a command line. The process keeps its ID and its process group.
@@ -133,15 +130,16 @@ impl Units {
 
 /// Whether this process is in a service that would stop the mount with itself, or that would count as
 /// stopped without it. Others, such as cron and sshd, leave their processes behind.
-fn is_owned_by_service() -> bool {
+fn is_owned_by_service() -> Outcome<bool> {
     let unit = systemd::unit_of(std::process::id()).filter(|it| it.ends_with(".service"));
-    unit.is_some_and(|unit| {
-        let is = |property: &str, values: &[&str]| {
-            let found = systemd::show(property, slice::from_ref(&unit));
-            found.is_ok_and(|found| found.iter().any(|it| values.contains(&it.as_str())))
-        };
-        !is("KillMode", &["process", "none"]) || is("Type", &["forking"])
-    })
+    let Some(unit) = unit else {
+        return Ok(false);
+    };
+    let is = |property: &str, values: &[&str]| -> Outcome<bool> {
+        let found = systemd::show(property, slice::from_ref(&unit))?;
+        Ok(found.iter().any(|it| values.contains(&it.as_str())))
+    };
+    Ok(!is("KillMode", &["process", "none"])? || is("Type", &["forking"])?)
 }
 
 /// Whether one of `units` is `target`, or is ordered after it through any others.
