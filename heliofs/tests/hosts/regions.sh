@@ -87,6 +87,7 @@ check_later_changes() {
     as west admin delete token helio://10.1.0.1 guest
     rejects revoked heliofs init client photos west --name guest --read-only --dir "$SECRETS"
     heliofs init client photos west east --name visitor --dir "$SECRETS"
+    heliofs init client photos west --name western --dir "$SECRETS"
     as west admin delete token helio://10.1.0.1 visitor
     as east admin delete token helio://10.2.0.1 visitor
 }
@@ -101,19 +102,41 @@ check_reboots_and_promotion() {
     as east fsck helio://10.2.0.1/photos --level data
 }
 
+lose() { on "$1" 'systemctl stop heliofs-meta@node; rm -r /var/lib/heliofs'; }
+prepare_east() { heliofs init cluster east 10.2.0.{1,2,3} --mirror-of west --dir "$SECRETS"; }
+
+check_loss() {
+    # Only a source that is down excuses the check of the mirror's token.
+    cp "$SECRETS/west.token" present-token
+    cp "$SECRETS/east.token" "$SECRETS/west.token"
+    rejects 'rejected the token' prepare_east
+    cp present-token "$SECRETS/west.token"
+    lose 10.1.0.1
+    lose 10.1.0.2
+    [[ $(prepare_east) == *'cannot check the replication token at west'* ]]
+    lose 10.1.0.3
+    rejects 'this node is set up' on 10.2.0.1 heliofs init node - <"$SECRETS/east-10.2.0.1.node"
+
+    # Clients of the lost region move with the secret that they have.
+    cp "$SECRETS/western.client-token" western-token
+    rejects western.client-token.issued heliofs init client photos east --name western --dir "$SECRETS"
+    rm "$SECRETS/western.client-token.issued"
+    heliofs init client photos east --name western --dir "$SECRETS"
+    heliofs status helio://10.2.0.1/photos --token-file western-token --tls-ca "$SECRETS/ca.pem" --json >/dev/null
+}
+
 check_rebuild() {
     local node
-    for node in 10.1.0.{1,2,3}; do on "$node" 'systemctl stop heliofs-meta@node; rm -r /var/lib/heliofs'; done
     heliofs init cluster west 10.1.0.{1,2,3} --mirror-of east --force --dir "$SECRETS"
     for node in 10.1.0.{1,2,3}; do on "$node" heliofs init node - --force <"$SECRETS/west-$node.node"; done
     heliofs init client photos west east --dir "$SECRETS"
     # The rebuilt region has forgotten both revocations, and only one of them is known in the east.
     rejects 'revoked at east' heliofs init client photos west --name visitor --dir "$SECRETS"
     cp "$SECRETS/guest.client-token" revoked-token
-    heliofs init client photos west --name guest --read-only --dir "$SECRETS"
+    [[ $(heliofs init client photos west --name guest --read-only --dir "$SECRETS") == *'guest has a new secret'* ]]
     heliofs status helio://10.1.0.1/photos --token-file "$SECRETS/guest.client-token" --tls-ca "$SECRETS/ca.pem" --json >/dev/null
     rejects token heliofs status helio://10.1.0.1/photos --token-file revoked-token --tls-ca "$SECRETS/ca.pem"
-    heliofs init cluster east 10.2.0.{1,2,3} --mirror-of west --dir "$SECRETS"
+    prepare_east
     on 10.2.0.1 heliofs init node - <"$SECRETS/east-10.2.0.1.node"
     on 10.1.0.9 "umount --force /photos; mount /photos; cmp /photos/data $WORK/shared/data"
 }
@@ -134,5 +157,6 @@ follow_the_page() {
     check_security
     check_later_changes
     check_reboots_and_promotion
+    check_loss
     check_rebuild
 }

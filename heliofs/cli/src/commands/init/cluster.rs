@@ -3,7 +3,7 @@
 use std::slice;
 
 use clap::Args;
-use heliofs_admin::cluster::nodes;
+use meta_client::ClusterError;
 use meta_client::url::parse_peer;
 use meta_transport::certificate::is_host;
 
@@ -88,10 +88,11 @@ impl Options {
         };
         // The certificates of a mirror must be renewable while its source is down.
         if let Some(token) = secrets.find(request.file)?
-            && let Err(failure) = nodes::status(&secrets.connect(source)?).await
+            && let Err(error @ (ClusterError::NoNode { .. } | ClusterError::NoLeader { .. })) =
+                secrets.connect(source)?.list_volumes().await
         {
             report.done.push(format!(
-                "cannot check the replication token at {source}: {failure}"
+                "cannot check the replication token at {source}: {error}"
             ));
             return Ok(Source {
                 url,

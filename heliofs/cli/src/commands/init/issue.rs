@@ -47,6 +47,11 @@ async fn cluster_id(region: &str, cluster: &Cluster) -> Outcome<u32> {
 }
 
 impl Request<'_> {
+    /// The name of the file with its [`Issued`].
+    fn record(&self) -> String {
+        format!("{}.issued", self.file)
+    }
+
     /// Returns the secret. No cluster gets it unless all of them may.
     pub(super) async fn issue(
         &self,
@@ -54,7 +59,7 @@ impl Request<'_> {
         json: bool,
         report: &mut Report,
     ) -> Outcome<String> {
-        let record = format!("{}.issued", self.file);
+        let record = self.record();
         let secret = secrets
             .find(self.file)?
             .map(|it| Token::new(&it))
@@ -74,7 +79,7 @@ impl Request<'_> {
                     self.name
                 ))
                 .hint(format!(
-                    "choose another name with --name, or remove {} if nobody uses it any more",
+                    "choose another name with --name, or revoke this token in all regions and then remove {}",
                     secrets.path(self.file).display()
                 )));
             }
@@ -91,6 +96,11 @@ impl Request<'_> {
         if !lacking.is_empty() && self.has_lapsed(secrets, &issued, secret.as_ref()).await? {
             secrets.remove(self.file)?;
             issued.cluster_ids.clear();
+            let command = self.volume.map_or("init node", |_| "init mount --force");
+            report.done.push(format!(
+                "the token {} has a new secret, because its regions were rebuilt; repeat `{command}` on every host that has the old one",
+                self.name
+            ));
         }
         // First, so that a new secret never meets the record of an earlier one.
         secrets.write_json(&record, &issued, &mut Report::default())?;
@@ -126,11 +136,6 @@ impl Request<'_> {
         issued: &Issued,
         secret: Option<&Token>,
     ) -> Outcome<bool> {
-        let file = secrets.path(self.file);
-        let hint = format!(
-            "to issue a new secret, revoke it in all regions and remove {}",
-            file.display()
-        );
         let (mut is_confirmed, mut unreachable) = (false, None);
         for (region, former_id) in &issued.cluster_ids {
             let cluster = secrets.connect(region)?;
@@ -141,13 +146,19 @@ impl Request<'_> {
                 Ok(_) if self.is_registered(region, &cluster, secret).await? => is_confirmed = true,
                 Ok(id) if id == *former_id => {
                     let revoked = format!("the token `{}` was revoked at {region}", self.name);
-                    return Err(Failure::new(revoked).hint(hint));
+                    return Err(Failure::new(revoked).hint(format!(
+                        "to issue a new secret, revoke it in all regions and remove {}",
+                        secrets.path(self.file).display()
+                    )));
                 }
                 Ok(_) => {}
             }
         }
         match unreachable {
-            Some(failure) if !is_confirmed => Err(failure.hint(hint)),
+            Some(failure) if !is_confirmed => Err(failure.hint(format!(
+                "repeat this when that region responds; if you are sure that the token was not revoked, remove {} instead",
+                secrets.path(&self.record()).display()
+            ))),
             _ => Ok(!is_confirmed && !issued.cluster_ids.is_empty()),
         }
     }

@@ -191,7 +191,7 @@ async fn await_mirror(cluster: &Cluster, source: &Source) -> Outcome<String> {
     let mut missing = listed.map_err(|error| {
         Failure::from(error)
             .context("reach the mirror's source")
-            .hint("the node keeps trying; check the network between the regions, and repeat `init cluster` if the source was rebuilt")
+            .hint("this node is set up, and follows the source once that responds; check that it runs and can be reached, or repeat `init cluster` and `init node` if it was rebuilt")
     })?;
     let deadline = Instant::now() + MIRRORED_WITHIN;
     loop {
