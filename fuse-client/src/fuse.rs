@@ -624,7 +624,8 @@ impl Filesystem for Adapter {
                 return reply.error(reply::errno(error));
             }
         };
-        if flags.0 & libc::O_DSYNC != 0 {
+        let is_synchronous = flags.0 & libc::O_DSYNC != 0;
+        if is_synchronous {
             file.note_synchronous_write();
         }
         let how = WriteHow {
@@ -639,7 +640,9 @@ impl Filesystem for Adapter {
         }
         // The kernel keeps the pages of other handles right after O_DIRECT, but not after this.
         let passes_pages = is_direct && flags.0 & libc::O_DIRECT == 0;
-        let written = if self.requests.abandoned.is_empty() && !passes_pages {
+        // The kernel follows a synchronous write with FSYNC only if it went through the page cache.
+        let syncs = is_synchronous && is_direct;
+        let written = if self.requests.abandoned.is_empty() && !passes_pages && !syncs {
             // A full buffer starts an upload.
             let _entered = self.fs.runtime().enter();
             self.fs.try_write(&file, how, data)
@@ -666,6 +669,9 @@ impl Filesystem for Adapter {
             let written = fs.write(&file, how, data, caller).await?;
             if passes_pages {
                 fs.refresher().wrote_past_pages(ino.0, offset).await;
+            }
+            if syncs {
+                fs.kernel_side().sync_write(&file).await?;
             }
             Ok(written)
         });
@@ -734,7 +740,7 @@ impl Filesystem for Adapter {
         };
         let scope = Scope::of(kind).inode(ino).handle(handle);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
-            fs.sync(&*fs.file(handle.0)?).await
+            fs.kernel_side().fsync(&*fs.file(handle.0)?).await
         });
     }
 

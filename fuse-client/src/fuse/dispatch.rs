@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use futures::future::{BoxFuture, poll_immediate};
+use futures::future::BoxFuture;
 use heliofs_vfs::adapter::cancel;
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::Fs;
@@ -131,7 +131,7 @@ impl Adapter {
                 signal = requests.interrupts.give_up(origin, kind) => signal,
             };
             cancel::request();
-            match poll_immediate(&mut work).await {
+            match cancel::wind_down(&mut work).await {
                 // Nothing has changed, but after EINTR the kernel would drop the names, which
                 // breaks `getcwd` below them. A dying caller never sees the error.
                 Some(Err(Errno::INTR)) if signal == Pending::Fatal && scope.mutates() => {

@@ -22,7 +22,7 @@ pub use crate::kernel::refresh::{
 
 /// Cancels operations whose caller was interrupted.
 pub mod cancel {
-    pub use crate::cancel::{is_too_late, point, request, scope};
+    pub use crate::cancel::{is_too_late, point, request, scope, wind_down};
 }
 
 /// The operations of a file system that only make sense for requests from a kernel.
@@ -93,6 +93,18 @@ impl KernelSide<'_> {
             .kernel
             .open_revalidated(ino, how, can_map_direct, caller)
             .boxed()
+    }
+
+    /// Like [`Fs::sync`]. Later reads also show what other hosts have synced before it.
+    pub async fn fsync(self, file: &FileHandle) -> FsResult<()> {
+        self.0.kernel.sync_both_ways(file, self.0.sync(file)).await
+    }
+
+    /// Commits a write that has asked for O_SYNC or O_DSYNC.
+    pub async fn sync_write(self, file: &FileHandle) -> FsResult<()> {
+        // The data is in the buffer, so a program that got EINTR would write it twice.
+        crate::cancel::too_late();
+        self.0.sync(file).await
     }
 
     /// Like [`Fs::create`]. `read` says whether the file is opened for reading.

@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use crate::errno::{Errno, FsResult};
@@ -19,6 +19,7 @@ enum State {
 
 tokio::task_local! {
     static STATE: Cell<State>;
+    static IS_FINISHING: Cell<bool>;
 }
 
 fn is(state: State) -> bool {
@@ -27,7 +28,30 @@ fn is(state: State) -> bool {
 
 /// Gives `operation` its own cancellation state.
 pub fn scope<F: Future>(operation: F) -> impl Future<Output = F::Output> {
+    let operation = IS_FINISHING.scope(Cell::new(false), operation);
     STATE.scope(Cell::new(State::Running), operation)
+}
+
+/// Runs a short step that even an interrupted caller must wait for.
+pub(crate) async fn finish<F: Future>(step: F) -> F::Output {
+    // Outside a scope, no caller stops waiting anyway.
+    let set = |value| IS_FINISHING.try_with(|it| it.set(value)).unwrap_or(());
+    set(true);
+    let output = step.await;
+    set(false);
+    output
+}
+
+/// Polls the current operation, which was cancelled, until its caller need not wait any more.
+/// Returns its result if it has ended by then.
+pub fn wind_down<F: Future + Unpin>(mut operation: F) -> impl Future<Output = Option<F::Output>> {
+    poll_fn(
+        move |context| match Pin::new(&mut operation).poll(context) {
+            Poll::Ready(result) => Poll::Ready(Some(result)),
+            Poll::Pending if IS_FINISHING.try_with(Cell::get).unwrap_or(false) => Poll::Pending,
+            Poll::Pending => Poll::Ready(None),
+        },
+    )
 }
 
 /// Cancels the current operation, unless that is too late. Nothing is woken: the caller runs in the

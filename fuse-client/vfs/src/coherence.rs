@@ -699,6 +699,10 @@ impl Watcher for Coherence {
         true
     }
 
+    fn flushes_files(&self) -> bool {
+        true
+    }
+
     fn store_all(&self, call: u64) -> bool {
         self.calls.send_replace(call);
         true

@@ -156,6 +156,10 @@ impl Context {
         }
         if let Some(inode) = self.coherence.inodes.get(attr.ino) {
             inode.state().overlay(&mut shown);
+            // Any hole may have data in a mapping, which `tar -S` would leave out.
+            if shown.allocated < shown.size && self.coherence.views.may_be_mapped(attr.ino) {
+                shown.allocated = shown.size;
+            }
         }
         if shown.size == 0 {
             // A batch may have taken the file's first data out of the buffer between the two looks.

@@ -451,9 +451,9 @@ impl Fs {
         file: (u64, u64),
         lock: LockRange,
         wait: bool,
-        _caller: Caller,
+        caller: Caller,
     ) -> FsResult<()> {
-        self.kernel.lock(file, lock, wait).await
+        self.kernel.lock(file, lock, wait, caller).await
     }
 
     /// The first lock in the way of `lock`.

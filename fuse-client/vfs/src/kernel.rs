@@ -1,7 +1,7 @@
 //! What the kernel has of the file system: open files with their locks, and paths that it remembers while others change them.
 //!
-//! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
-//! - `write_space`: makes a write fail if it does not fit
+//! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy; [`lock`]: fcntl and flock locks
+//! - `write_space`: makes a write fail if it does not fit; `holes`: seeks, and what `fallocate` needs
 //! - `reopen`: opens by a path that another mount has changed meanwhile
 //! - `bind_mounts`: removed files that it still shows
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
@@ -12,6 +12,8 @@ mod bind_mounts;
 mod close;
 pub mod content;
 pub mod file;
+mod file_lease;
+mod holes;
 pub mod lock;
 mod lock_waits;
 mod locked_ranges;

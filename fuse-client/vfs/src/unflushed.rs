@@ -59,10 +59,12 @@ pub(crate) struct Unflushed {
     mtime: Option<i64>,
     /// Who made it. `None`: the kernel does not say, or an earlier mount took it.
     writer: Option<u32>,
-    /// The user who has written everything, if all of it came through O_RDWR descriptors.
+    /// The user who has opened all the descriptors that wrote it, if that is one known user.
     updater: Option<u32>,
     /// The delegation, the lock or the session has ended, so others may have written since.
     is_late: bool,
+    /// Unanswered requests for a delegation that is to protect the data from its grant on.
+    reclaims: u32,
     last_write: LastWrite,
     /// The size in a truncation that has had no reply.
     truncating_to: Option<u64>,
@@ -98,8 +100,8 @@ pub(crate) struct Write<'a> {
     pub(crate) mtime: i64,
     /// `None` for a mapped page.
     pub(crate) uid: Option<u32>,
-    /// The same user has opened its descriptor with O_RDWR.
-    pub(crate) is_update: bool,
+    /// Who has opened its descriptor.
+    pub(crate) opener: Option<u32>,
     /// It succeeds only with its commit.
     pub(crate) is_tentative: bool,
 }
@@ -141,6 +143,10 @@ impl Unflushed {
         self.writer
     }
 
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_late
+    }
+
     pub(crate) fn is_tentative(&self) -> bool {
         self.last_write.is_tentative
     }
@@ -159,6 +165,8 @@ impl Unflushed {
     /// What no other mount may have changed for the data to commit. There is no such condition for
     /// ordinary writes, because other mounts may be writing beside them.
     pub(crate) fn condition(&self, is_delegated: bool) -> Option<Base> {
+        // The data builds on the grant, whose position is not known yet.
+        let is_delegated = is_delegated && self.reclaims == 0;
         let is_deferred = is_delegated || self.deferral.is_held_back() || self.staged.has_records();
         (is_deferred || self.is_late).then_some(self.base)
     }
@@ -172,10 +180,7 @@ impl Unflushed {
 
     /// Buffers a write. Returns the length of the longest open piece that it went into.
     pub(crate) fn write(&mut self, write: Write<'_>, piece_bytes_max: usize) -> usize {
-        let (is_first, updater) = (
-            self.pieces.is_empty(),
-            write.uid.filter(|_| write.is_update),
-        );
+        let is_first = self.pieces.is_empty();
         let filled = match write.append {
             None => self
                 .pieces
@@ -194,7 +199,9 @@ impl Unflushed {
             attributes.mtime = None;
         }
         self.writer = write.uid.or(self.writer.filter(|_| !is_first));
-        self.updater = updater.filter(|_| is_first || self.updater == updater);
+        self.updater = write
+            .opener
+            .filter(|_| is_first || self.updater == write.opener);
         self.last_write = LastWrite {
             is_tentative: write.is_tentative,
             ..LastWrite::default()
@@ -234,6 +241,23 @@ impl Unflushed {
     pub(crate) fn writer_gave_up(&mut self) {
         if !self.pieces.tail.is_floating() {
             self.let_others_in();
+        }
+    }
+
+    /// Begins to ask for a delegation whatever others have written so far. Returns false for data
+    /// that already depends on an earlier version, or that nobody has to wait for.
+    pub(crate) fn begin_reclaim(&mut self, is_delegated: bool) -> bool {
+        let is_wanted =
+            !self.is_empty() && !self.is_rejected() && self.condition(is_delegated).is_none();
+        self.reclaims += u32::from(is_wanted);
+        is_wanted
+    }
+
+    /// That request has its outcome. Nobody else has changed the file since the `grant`.
+    pub(crate) fn end_reclaim(&mut self, grant: Option<u64>) {
+        self.reclaims -= 1;
+        if let Some(grant) = grant.filter(|_| self.condition(false).is_none()) {
+            self.base.known_seq = self.base.known_seq.max(grant);
         }
     }
 

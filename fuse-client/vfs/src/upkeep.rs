@@ -2,6 +2,7 @@
 //!
 //! - this file: follows the session; `adopt`: goes on in a new session
 //! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
+//! - `flush_requests`: others open a file that is written here
 //! - `queries`: others want a delegated file's attributes; `reclaim`: takes delegations again for unflushed data
 //! - `revalidate`: checks the versions of open files that the leader has stopped tracking
 //! - `segments`: deletes dead segments; `compaction`: rewrites sparse, small and fragmented data
@@ -14,6 +15,7 @@ mod adopt;
 mod calls;
 mod compaction;
 mod feature_version;
+mod flush_requests;
 mod queries;
 mod recalls;
 mod reclaim;

@@ -34,6 +34,8 @@ pub use error::{AttachError, ClientError, ClusterError, ErrorKind};
 pub use meta_transport::{Dial, Refusal};
 pub use mirror::{ReplayHold, VolumeCopy};
 pub use regions::{Region, newest};
+#[doc(hidden)]
+pub use session::FlushRequest;
 pub use session::{
     Arrival, CacheTicket, Event, HolderNotice, Recalled, Session, SessionOptions, Watcher,
     position_of,

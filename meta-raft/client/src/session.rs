@@ -2,6 +2,7 @@
 //!
 //! - this file: [`Session`], its options and events
 //! - `calls`: reads, opens and locks, typed; mutations; `holder`: calls that protect unflushed data
+//! - `writing`: flushes that other clients wait for
 //! - `overdue`: replies that arrive after their deadline
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
@@ -37,6 +38,7 @@ mod state;
 mod tests;
 mod transfer;
 pub mod window;
+mod writing;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,6 +64,8 @@ pub use recovery::Recorder;
 use shared::Shared;
 #[doc(hidden)]
 pub use transfer::SessionState;
+#[doc(hidden)]
+pub use writing::FlushRequest;
 
 /// How a session presents itself, and how long its operations wait.
 #[derive(Clone)]
@@ -196,6 +200,13 @@ pub trait Watcher: Send + Sync {
     /// Whether the watcher's owner never caches attributes that have `AttrFlag::Unflushed`. Its
     /// lookups and attribute reads then do not wait for writers that cannot flush.
     fn accepts_unflushed(&self) -> bool {
+        false
+    }
+
+    /// Whether the watcher responds to [`HolderNotice::Flush`]. Other clients' opens then wait for
+    /// the files that this session has open for writing.
+    #[doc(hidden)]
+    fn flushes_files(&self) -> bool {
         false
     }
 
@@ -511,10 +522,10 @@ impl Session {
         locked.into_iter().map(Ino).collect()
     }
 
-    /// Whether one of the locks of [`Session::locked`] is a write lock.
+    /// Those of [`Session::locked`] that have a write lock.
     #[doc(hidden)]
-    pub fn has_write_lock(&self) -> bool {
-        self.shared().state.lock().has_write_lock()
+    pub fn write_locked(&self) -> Vec<u64> {
+        self.shared().state.lock().write_locked()
     }
 
     /// Answers a recall: everything that was written under the lease is committed, or can't be.

@@ -195,6 +195,7 @@ impl Leader {
         }
         if rights.read_only || hello.read_only {
             (hello.holds_files, hello.holds_directories) = (false, false);
+            hello.flushes_files = false;
         }
         let volume = self
             .hub
@@ -380,6 +381,7 @@ impl Leader {
                 soft.follow_all(stream, now + lease);
             }
             let wake = soft.reassert(session, &hello.opens, &locks);
+            soft.resume_writing(session, hello, now);
             soft.bring_along(session, hello, late);
             wake.and(soft.settle(session, now))
         };

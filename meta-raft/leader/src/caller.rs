@@ -158,6 +158,7 @@ fn refuse_with(body: &Body, is_admin: bool, is_read_only: bool) -> Option<FsErro
         | Body::Summary(_)
         | Body::Stored(_)
         | Body::Unflushed(_)
+        | Body::Flushed(_)
         | Body::Reclaim(_)
         | Body::ReturnReadLease(_)
         | Body::ReturnLease(_) => None,

@@ -283,6 +283,7 @@ impl Confined {
             recalls,
             // They name files, whose numbers are not translated.
             attr_queries: _,
+            flush_requests: _,
             store: _,
             peers: _,
         } = frame;
@@ -460,8 +461,8 @@ fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
         Body::GetAttr(ask) => &mut ask.ino,
         Body::Open(ask) => &mut ask.ino,
         Body::Reclaim(ask) => &mut ask.ino,
-        // It counts only as the response to a query that this session was sent.
-        Body::Unflushed(_) => return Ok(Numbers::Held(None)),
+        // They count only as the response to a request that this session was sent.
+        Body::Unflushed(_) | Body::Flushed(_) => return Ok(Numbers::Held(None)),
         Body::ReadDir(ask) => &mut ask.ino,
         Body::ReadLink(ask) => &mut ask.ino,
         Body::GetXattr(ask) => &mut ask.ino,

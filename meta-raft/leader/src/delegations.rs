@@ -207,6 +207,20 @@ impl VolumeSessions {
         Ok(held.iter().map(|it| it.session).collect())
     }
 
+    /// The sessions that may write a file in the tree at `top`, and perhaps others.
+    pub(crate) async fn writers_below(&self, top: u64) -> Result<HashSet<u64>, Corruption> {
+        let written: Vec<(u64, u64)> = self.soft().writers.all().collect();
+        let (mut trees, mut writers) = (Trees::new(self.id, &[top]), HashSet::new());
+        for (ino, session) in written {
+            if !writers.contains(&session) {
+                let found = self.records.snapshot_view(|view| trees.find(view, ino))?;
+                writers.extend(found.map(|_| session));
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(writers)
+    }
+
     /// The indexed delegations that matter in the trees at `tops`. For a file, that of its
     /// directory counts too.
     pub(crate) async fn delegations(

@@ -67,7 +67,12 @@ pub async fn store_for_copy(
     let holders = if ask.below == 0 {
         None
     } else {
-        let search = tokio::time::timeout_at(until.into(), volume.holders_below(top));
+        let search = async {
+            let mut sessions = volume.holders_below(top).await?;
+            sessions.extend(volume.writers_below(top).await?);
+            Ok::<_, Corruption>(sessions)
+        };
+        let search = tokio::time::timeout_at(until.into(), search);
         search.await.ok().transpose()?
     };
     loop {

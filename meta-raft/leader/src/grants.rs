@@ -224,8 +224,13 @@ impl Grants {
     /// `holder` may keep its lease or get one, because it knows its own changes. Other sessions
     /// have to recall the directory first.
     pub(crate) fn cover(&mut self, ino: u64, holder: u64, post: Post<'_>) {
-        self.recall_from_others(ino, holder, holder, post);
         self.contended.remove(&ino);
+        self.exclude_readers(ino, holder, post);
+    }
+
+    /// Recalls the leases of all sessions except `keeper`, and delays responses until they are back.
+    pub(crate) fn exclude_readers(&mut self, ino: u64, keeper: u64, post: Post<'_>) {
+        self.recall_from_others(ino, keeper, keeper, post);
         self.hide(std::iter::once(ino), Barrier::default(), post.now);
     }
 

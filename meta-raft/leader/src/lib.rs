@@ -42,6 +42,7 @@ pub mod status;
 mod stream;
 mod summary;
 mod survey;
+mod writers;
 
 pub use allowance::InlineUsage;
 pub use attach::Inbound;

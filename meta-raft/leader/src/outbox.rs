@@ -88,8 +88,23 @@ impl Outgoing {
     }
 }
 
-/// A message, and the attribute query that travels in the same frame.
-type Queued = (Outgoing, Option<v1::AttrQuery>);
+/// What waits in the queue.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are messages")]
+enum Queued {
+    /// A message, and the attribute query that travels in the same frame.
+    Message(Outgoing, Option<v1::AttrQuery>),
+    FlushRequest(v1::FlushRequest),
+}
+
+impl Queued {
+    fn may_join(&self, frame: &v1::ServerFrame) -> bool {
+        match self {
+            Self::Message(message, _) => message.may_join(frame),
+            Self::FlushRequest(_) => true,
+        }
+    }
+}
 
 /// The sending side; clones share the queue.
 #[derive(Clone, Debug)]
@@ -237,7 +252,7 @@ impl Outbox {
             _ => {}
         }
         // With the receiver gone the counts are of no use to anybody.
-        self.sender.send((outgoing, None)).ok();
+        self.sender.send(Queued::Message(outgoing, None)).ok();
     }
 
     /// Asks a holder to return a delegation promptly, or to report the file's attributes.
@@ -246,7 +261,12 @@ impl Outbox {
         let v1::AttrQuery { ino, grant, .. } = query;
         let recall = Outgoing::Recall(v1::WriteLease { ino, grant });
         // A stream that is gone is asked again when it resumes.
-        self.sender.send((recall, Some(query))).ok();
+        self.sender.send(Queued::Message(recall, Some(query))).ok();
+    }
+
+    /// Asks a writer to flush a file. A stream that is gone is asked again when it resumes.
+    pub(crate) fn request_flush(&self, request: v1::FlushRequest) {
+        self.sender.send(Queued::FlushRequest(request)).ok();
     }
 
     /// The client does not keep up with its invalidations.
@@ -298,12 +318,21 @@ impl Frames {
         let mut frame = v1::ServerFrame::default();
         let mut bytes = 0;
         let mut any = false;
-        while let Some((next, query)) = self
+        while let Some(queued) = self
             .waiting
-            .pop_front_if(|(next, _)| !any || (next.may_join(&frame) && bytes < FRAME_BYTES_TARGET))
+            .pop_front_if(|next| !any || (next.may_join(&frame) && bytes < FRAME_BYTES_TARGET))
         {
             any = true;
-            frame.attr_queries.extend(query);
+            let next = match queued {
+                Queued::Message(next, query) => {
+                    frame.attr_queries.extend(query);
+                    next
+                }
+                Queued::FlushRequest(request) => {
+                    frame.flush_requests.push(request);
+                    continue;
+                }
+            };
             let alone = next.is_alone();
             match next {
                 Outgoing::Welcome(welcome) => frame.welcome = Some(*welcome),

@@ -128,6 +128,7 @@ pub fn answer(
         | Body::ReturnLease(_)
         | Body::ReturnReadLease(_)
         | Body::Unflushed(_)
+        | Body::Flushed(_)
         | Body::Reclaim(_)
         | Body::Summary(_) => return Ok(None),
     };

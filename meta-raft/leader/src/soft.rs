@@ -27,6 +27,7 @@ use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
 use crate::recalls::Recalls;
 use crate::survey::Survey;
+use crate::writers::Writers;
 
 mod claiming;
 pub(crate) mod confirming;
@@ -43,6 +44,7 @@ mod storing;
 mod telling;
 #[cfg(test)]
 mod tests;
+mod writing;
 
 pub use opening::Makes;
 
@@ -129,6 +131,7 @@ pub enum Telling {
 pub struct Soft {
     pub(crate) sessions: Sessions,
     opens: Opens,
+    pub(crate) writers: Writers,
     pub(crate) recalls: Recalls,
     pub(crate) grants: Grants,
     pub(crate) claims: Claims,
@@ -186,6 +189,7 @@ impl Soft {
         Self {
             sessions,
             opens: Opens::default(),
+            writers: Writers::default(),
             recalls: Recalls::default(),
             grants: Grants::new(inodes_told_max),
             claims: Claims::awaiting(known),
@@ -487,6 +491,8 @@ impl Soft {
         self.compaction.end_session(session);
         let requests = &mut self.grants.debts.requests;
         requests.end(session, Request::Flush);
+        requests.end_file_flushes(session);
+        self.writers.retain(session, |_| false);
         self.recalls.forget_earlier(requests, session);
         self.recalls.end_session(requests, session);
         let mut freed = self.opens.end_session(session);

@@ -10,6 +10,7 @@ mod reclaim;
 mod reveal;
 mod round;
 mod subtree;
+mod writers;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -260,6 +261,12 @@ impl SessionStream {
                     }
                     self.respond(id, v1::Response::default());
                 }
+                Body::Flushed(flushed) => {
+                    if let Some(mut soft) = self.soft() {
+                        soft.file_flushed(self.session, flushed);
+                    }
+                    self.respond(id, v1::Response::default());
+                }
                 Body::Reclaim(ask) => work.begin(weight, self.clone().reclaim(id, ask).boxed()),
                 Body::Release(release) => {
                     // Mounts of earlier releases say nothing of numbers.
@@ -316,9 +323,18 @@ impl SessionStream {
                         None => continue,
                     };
                     match registered {
-                        Ok(opened) => round.add(id, Body::Open(open), Some(opened), wishes),
+                        Ok(opened) => {
+                            if open.write || open.may_write {
+                                self.begin_writing(open.ino);
+                            }
+                            round.add(id, Body::Open(open), Some(opened), wishes);
+                        }
                         Err(error) => self.respond(id, refusal(error)),
                     }
+                }
+                Body::GetExtents(ask) if ask.may_write => {
+                    self.begin_writing(ask.ino);
+                    round.add(id, Body::GetExtents(ask), None, wishes);
                 }
                 Body::TakeDeletions(ask) => begin_chore(Chore::Deletions(ask)),
                 Body::TakeCopies(ask) => begin_chore(Chore::Copies(Box::new(ask))),
@@ -492,6 +508,7 @@ fn weight(body: &Body) -> usize {
         | Body::ReleaseLocks(_)
         | Body::Stored(_)
         | Body::Unflushed(_)
+        | Body::Flushed(_)
         | Body::Reclaim(_)
         | Body::ReturnReadLease(_)
         | Body::ReturnLease(_) => 1,

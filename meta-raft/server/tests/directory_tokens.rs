@@ -134,6 +134,7 @@ fn questions(directory: u64, file: u64) -> Vec<Body> {
             extents_max: 10,
             write: true,
             was_open: false,
+            ..Default::default()
         }),
         Body::ReadDir(v1::ReadDir {
             ino: directory,
@@ -151,6 +152,7 @@ fn questions(directory: u64, file: u64) -> Vec<Body> {
             offset: 0,
             length: u64::MAX,
             extents_max: 10,
+            ..Default::default()
         }),
         Body::Summary(v1::Summary { ino: directory }),
         Body::TakeDeletions(v1::TakeDeletions::default()),

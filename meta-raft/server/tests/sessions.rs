@@ -337,6 +337,7 @@ fn open_to_write(ino: u64) -> Body {
         extents_max: 0,
         write: true,
         was_open: false,
+        ..Default::default()
     })
 }
 

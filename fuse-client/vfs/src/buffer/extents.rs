@@ -56,6 +56,13 @@ struct Cached {
     is_used: AtomicBool,
 }
 
+/// Data or a hole, up to `end`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Run {
+    pub(crate) is_data: bool,
+    pub(crate) end: u64,
+}
+
 fn bytes_of(extent: &v1::Extent) -> usize {
     EXTENT_BYTES + extent.inline_bytes.len()
 }
@@ -112,6 +119,30 @@ impl ExtentMap {
     pub fn truncate(&mut self, size: u64) {
         self.remove(&(size..u64::MAX));
         self.learn(size..u64::MAX);
+    }
+
+    /// Whether `offset` is in an extent or in a hole, and how far that is known to go on. `None`:
+    /// the offset is not known.
+    pub(crate) fn run_at(&self, offset: u64) -> Option<Run> {
+        let (_, &known_to) = self.known.range(..=offset).next_back()?;
+        if known_to <= offset {
+            return None;
+        }
+        let before = self.extents.range(..=offset).next_back();
+        let data_end = before.map_or(0, |(from, it)| from.saturating_add(it.extent.length));
+        let is_data = offset < data_end;
+        let next = || {
+            self.extents
+                .range(offset..)
+                .next()
+                .map_or(u64::MAX, |it| *it.0)
+        };
+        let end = if is_data {
+            data_end
+        } else {
+            next().min(known_to)
+        };
+        Some(Run { is_data, end })
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -7,10 +7,9 @@ use crate::cause::Overtaken;
 /// How far a program has got with a file's uncommitted data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Progress {
-    /// Its writer may still have had the file open when the session ended.
-    Written,
-    /// The same, but one user has written all of it through O_RDWR descriptors, as a database does.
-    UpdatedBy(u32),
+    /// Its writer may still have had the file open when the session ended. This user has opened all
+    /// the descriptors that wrote it, unless there were several or the user is unknown.
+    Written(Option<u32>),
     /// Its `close` began before the session ended, whatever the call returned.
     Closed,
     /// Some of it is in the staging directory, so an `fsync` may have acknowledged it.
@@ -18,11 +17,11 @@ pub(crate) enum Progress {
 }
 
 impl Progress {
-    pub(crate) fn of(is_staged: bool, is_closed: bool, updater: Option<u32>) -> Self {
+    pub(crate) fn of(is_staged: bool, is_closed: bool, user: Option<u32>) -> Self {
         match (is_staged, is_closed) {
             (true, _) => Self::Staged,
             (false, true) => Self::Closed,
-            (false, false) => updater.map_or(Self::Written, Self::UpdatedBy),
+            (false, false) => Self::Written(user),
         }
     }
 }
@@ -30,33 +29,34 @@ impl Progress {
 /// The locks that have ended with the session.
 pub(crate) struct Fence {
     pub(crate) locked: HashSet<u64>,
-    /// A write lock may have protected any other file, such as the log of a database.
-    pub(crate) had_write_lock: bool,
-    /// Who had opened the descriptors that took the locks. `None` stands for an unknown user.
+    /// Who had opened the descriptors that took write locks. `None` stands for an unknown user.
+    /// Such a lock may have protected any other file of that user, such as the log of a database.
     pub(crate) users: HashSet<Option<u32>>,
 }
 
 impl Fence {
-    /// Whether a descriptor fails until it is closed.
-    pub(crate) fn stops(&self, ino: u64, is_writable: bool) -> bool {
-        self.locked.contains(&ino) || self.had_write_lock && is_writable
+    pub(crate) fn had_write_lock(&self) -> bool {
+        !self.users.is_empty()
+    }
+
+    /// Whether a descriptor that `user` has opened fails until it is closed.
+    pub(crate) fn stops(&self, ino: u64, is_writable: bool, user: Option<u32>) -> bool {
+        let may_have_locked = match user {
+            Some(_) => self.users.contains(&user) || self.users.contains(&None),
+            None => self.had_write_lock(),
+        };
+        self.locked.contains(&ino) || is_writable && may_have_locked
     }
 
     /// Fails if the data must not commit even to an unchanged file, because it would appear while
     /// the next holder has the lock.
-    ///
-    /// The updates of a user without locks stay. A database that has written a page reads it back
-    /// later, through any descriptor, and may have no reason to restart before that.
     pub(crate) fn check(&self, ino: u64, progress: Progress) -> Result<(), Overtaken> {
-        let may_be_protected = match progress {
-            Progress::Staged => return Ok(()),
-            Progress::Closed => false,
-            Progress::UpdatedBy(user) => {
-                self.users.contains(&Some(user)) || self.users.contains(&None)
-            }
-            Progress::Written => true,
+        let is_stopped = match progress {
+            Progress::Staged => false,
+            Progress::Closed => self.locked.contains(&ino),
+            Progress::Written(user) => self.stops(ino, true, user),
         };
-        if self.stops(ino, may_be_protected) {
+        if is_stopped {
             return Err(Overtaken::Unlocked);
         }
         Ok(())
@@ -68,19 +68,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn updates_stay_only_in_an_unlocked_file_of_a_user_who_surely_had_no_lock() {
-        let stays = |user: Option<u32>, ino, progress| {
+    fn writes_stay_only_in_an_unlocked_file_of_a_user_who_surely_had_no_write_lock() {
+        let stays = |users: &[Option<u32>], ino, writer| {
             let fence = Fence {
                 locked: HashSet::from([7]),
-                had_write_lock: true,
-                users: HashSet::from([user]),
+                users: users.iter().copied().collect(),
             };
-            fence.check(ino, progress).is_ok()
+            let stays = fence.check(ino, Progress::Written(writer)).is_ok();
+            assert_eq!(stays, !fence.stops(ino, true, writer));
+            stays
         };
-        assert!(stays(Some(0), 8, Progress::UpdatedBy(99)));
-        assert!(!stays(Some(0), 7, Progress::UpdatedBy(99)));
-        assert!(!stays(Some(99), 8, Progress::UpdatedBy(99)));
-        assert!(!stays(None, 8, Progress::UpdatedBy(99)));
-        assert!(!stays(Some(0), 8, Progress::Written));
+        assert!(stays(&[Some(0)], 8, Some(99)));
+        assert!(!stays(&[Some(0)], 7, Some(99)));
+        assert!(!stays(&[Some(99)], 8, Some(99)));
+        assert!(!stays(&[None], 8, Some(99)));
+        assert!(!stays(&[Some(0)], 8, None));
+        assert!(stays(&[], 8, None));
     }
 }

@@ -325,6 +325,13 @@ impl Views {
         MutexGuard::map(self.0.lock(), |views| views.entry(ino).or_default())
     }
 
+    /// Whether programs may have written pages of the file that only the kernel has. FUSE reports
+    /// neither `mmap` nor `munmap`, so that is so until the last O_RDWR handle is released.
+    pub(crate) fn may_be_mapped(&self, ino: u64) -> bool {
+        self.get(ino)
+            .is_some_and(|it| it.has_writer(Writer::Mappable))
+    }
+
     /// Whether the kernel may take a reply with `attr` from a thread that has no lock of the file.
     pub(crate) fn may_take(&self, attr: &v1::Attr) -> bool {
         let mut views = self.0.lock();

@@ -35,9 +35,16 @@ pub struct FileHandle {
     pub(crate) entry: Mutex<Option<Entry>>,
     /// Why the last read that failed in the segment store did so.
     pub(crate) read_failure: Mutex<Option<StoreError>>,
+    /// The numbers by which the last program that unlocked the file knew it.
+    pub(crate) descriptors: Mutex<Vec<u32>>,
 }
 
 impl FileHandle {
+    /// The user who has opened it, if that is known.
+    pub(crate) fn user(&self) -> Option<u32> {
+        self.opener.get().map(|it| it.uid)
+    }
+
     /// Brings its record in the log up to date.
     pub(crate) fn record(&self) {
         let mut entry = self.entry.lock();

@@ -13,6 +13,7 @@
 //! - [`inline`]: which data is committed in the metadata; `mover`: moves it to the bucket later
 //! - `crowd`: when many closes upload instead
 //! - `promise`: acknowledges dirty data before its commit; `queued`: commits it in a batch
+//! - `protect`: takes the delegation for data whose `close` has not stored it
 //! - `loss`: counts, logs and saves data that cannot be committed
 //! - `attributes`: buffers the mode, owner and times of a new file
 //! - `at_end`: keeps appends at the end of a file that other clients change
@@ -34,6 +35,7 @@ pub(crate) mod loss;
 pub(crate) mod mover;
 pub mod pack;
 mod promise;
+mod protect;
 mod queued;
 mod rate;
 mod rejected;

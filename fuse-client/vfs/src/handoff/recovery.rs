@@ -138,7 +138,7 @@ impl Crashed {
     fn fence(&mut self) {
         let fence = self.replay.fence();
         for file in &mut self.replay.snapshot.files {
-            file.is_broken |= fence.stops(file.ino, file.is_writable);
+            file.is_broken |= fence.stops(file.ino, file.is_writable, file.opener.map(|it| it.uid));
         }
         self.coherence.fence_inherited(&fence);
     }

@@ -81,14 +81,23 @@ impl Replay {
 
     /// What it costs if the session has ended.
     pub(super) fn fence(&self) -> Fence {
-        let locked = self.locked.clone();
-        let files = self.snapshot.files.iter();
-        let lockers = files.filter(|file| locked.contains(&file.ino) && file.has_owners());
-        Fence {
-            users: lockers.map(|file| file.opener.map(|it| it.uid)).collect(),
-            had_write_lock: self.locks.iter().any(|it| it.kind() == v1::LockKind::Write),
-            locked,
+        let mut users = HashSet::new();
+        let write_locks = self
+            .locks
+            .iter()
+            .filter(|it| it.kind() == v1::LockKind::Write);
+        for ino in write_locks.map(|it| it.ino).collect::<BTreeSet<u64>>() {
+            let files = self.snapshot.files.iter();
+            let mut lockers = files
+                .filter(|it| it.ino == ino && it.has_owners())
+                .peekable();
+            if lockers.peek().is_none() {
+                users.insert(None);
+            }
+            users.extend(lockers.map(|file| file.opener.map(|it| it.uid)));
         }
+        let locked = self.locked.clone();
+        Fence { locked, users }
     }
 
     /// No worker will commit the buffered data of these files.

@@ -32,15 +32,26 @@ impl Kernel {
         if is_stored && self.cx.options.defer_close || self.close_early(file).await {
             return Ok(());
         }
+        self.sync_or_protect(file).await
+    }
+
+    /// Flushes for a program that may go on to other hosts whatever the result is. If the flush
+    /// fails or the program is interrupted, those hosts are made to wait before the program hears it.
+    pub(super) async fn sync_or_protect(&self, file: &FileHandle) -> FsResult<()> {
+        let protect = || async {
+            if file.is_writable {
+                cancel::finish(Box::pin(self.data.protect(&file.inode))).await;
+            }
+        };
         let mut sync = std::pin::pin!(self.sync(file));
-        if let Ok(synced) = cancel::point(&mut sync).await {
-            return synced;
+        let Ok(synced) = cancel::point(&mut sync).await else {
+            // The flush completes in the background, however long that takes.
+            return futures::join!(protect(), sync).1;
+        };
+        if synced.is_err() {
+            protect().await;
         }
-        // The close completes in the background, however long that takes.
-        if file.is_writable {
-            file.inode.state().data.writer_gave_up();
-        }
-        sync.await
+        synced
     }
 
     /// A reader does not wait for another program's data, unless its close can end a lock.

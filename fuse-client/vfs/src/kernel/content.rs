@@ -1,4 +1,4 @@
-//! Content: write, sync, fallocate, copy_file_range, seek. Reads are in [`crate::data::read::gather`].
+//! Content: write, sync, fallocate, copy_file_range. Reads are in [`crate::data::read::gather`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,24 +9,19 @@ use heliofs_proto::limits::FILE_BYTES_MAX;
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
+use meta_client::Session;
 
 use super::Kernel;
 use super::write_space::Attempt;
-use crate::buffer::extents::{Part, Source};
 use crate::cancel;
 use crate::context::Changed;
 use crate::data::handle::FileHandle;
 use crate::data::write::at_end;
+use crate::data::write::upload::Sealing;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
 use crate::types::Caller;
 use crate::unflushed::{Append, Write};
-
-/// Extents per request when a seek walks through them.
-const SEEK_EXTENTS: u32 = 512;
-
-/// A seek uses the extents that the mount knows if it begins this near to the end of the file.
-const SEEK_KNOWN_BYTES_MAX: u64 = 16 << 20;
 
 /// How a write is meant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -109,20 +104,15 @@ impl Kernel {
             if state.is_writing_through && !is_through {
                 return Ok(None);
             }
-            // While data can't be stored, more of it would only be lost as well; sync and close try again. Mapped pages are
-            // taken while memory lasts: the kernel would not offer them again.
-            let is_too_much = state.data.health.is_refused() && budget.keeps_too_much(1);
-            if let Some(error) = state
-                .data
-                .health
-                .failure()
-                .filter(|_| how.uid.is_some() || is_too_much)
+            // More data would not fit either. Mapped pages are taken while memory lasts, because
+            // the kernel would not offer them again. Other failures only fill the buffer.
+            let health = &state.data.health;
+            if let Some(error) = health.failure()
+                && health.is_refused()
+                && (how.uid.is_some() || budget.keeps_too_much(1))
             {
                 // `write` finds out whether only idle reservations were in the way.
-                return match state.data.health.is_refused() && !cleared {
-                    true => Ok(None),
-                    false => Err(error),
-                };
+                return if cleared { Err(error) } else { Ok(None) };
             }
             if state.privileges != Privileges::None && !cleared {
                 return Ok(None);
@@ -170,16 +160,13 @@ impl Kernel {
                 }),
                 mtime: self.cx.clock.now(),
                 uid: how.uid,
-                is_update: file
-                    .opener
-                    .get()
-                    .is_some_and(|it| it.updates && Some(it.uid) == how.uid),
+                opener: file.user(),
                 is_tentative: is_through,
             };
             let segment_bytes = self.cx.options.segment_bytes;
             let filled = state.data.write(write, segment_bytes as usize);
             if filled as u64 >= segment_bytes {
-                self.data.seal(inode, &mut state, true);
+                self.data.seal(inode, &mut state, Sealing::FullSegments);
             }
             (first, offset != how.offset)
         };
@@ -276,10 +263,37 @@ impl Kernel {
                 return Err(error);
             }
             // A session that ended says nothing of the data: the next one stores it again.
-            if flushed.is_ok() || !self.cx.renewed(&session).await {
+            if flushed.is_ok() {
+                return flushed;
+            }
+            if !self.cx.renewed(&session).await {
+                file.inode.state().data.health.report_to_program();
                 return flushed;
             }
         }
+    }
+
+    /// Flushes by `sync`, and then lets reads show what other hosts have synced before this call.
+    pub(crate) async fn sync_both_ways(
+        &self,
+        file: &FileHandle,
+        sync: impl Future<Output = FsResult<()>>,
+    ) -> FsResult<()> {
+        let (inode, ino) = (&file.inode, file.inode.ino);
+        // The invalidations for their commits come before the reply to any later request.
+        let sends_commit = inode
+            .changing
+            .try_lock()
+            .is_ok_and(|_| inode.state().data.needs_commit());
+        sync.await?;
+        if self.cx.holds_write_lease(ino) {
+            return Ok(());
+        }
+        if !sends_commit {
+            let question = |session: Session| async move { session.get_attr(Ino(ino)).await };
+            cancel::point(self.cx.ask(question)).await??;
+        }
+        self.refresher.synced(ino).await
     }
 
     /// Stages the file if the mount has writeback and the data is sure to fit. Returns whether it has.
@@ -319,6 +333,10 @@ impl Kernel {
         let changing = inode.changing.lock().await;
         let _staging = inode.staging.lock().await;
         self.data.flush_locked(inode).await?;
+        if !how.punch_hole {
+            self.check_space(inode, offset..offset.saturating_add(length))
+                .await?;
+        }
         let op = Op::Fallocate(v1::Fallocate {
             ino: inode.ino,
             offset,
@@ -401,58 +419,6 @@ impl Kernel {
         let changed = self.replace_content(target, caller, op).await?;
         u32::try_from(changed.reply.value).map_err(|_| Errno::IO)
     }
-
-    pub(crate) async fn seek(&self, file: &FileHandle, offset: u64, seek: Seek) -> FsResult<u64> {
-        let inode = &file.inode;
-        self.data.flush(inode).await?;
-        self.outbox.settled(&[inode.ino]).await?;
-        if let Some(found) = seek_in_known_extents(inode, offset, seek) {
-            return found;
-        }
-        let mut at = offset;
-        loop {
-            let session = self.cx.session();
-            let (page, _) = session
-                .get_extents(Ino(inode.ino), at, u64::MAX - at, SEEK_EXTENTS)
-                .await?;
-            let size = page.attr.ok_or(Errno::IO)?.size;
-            if offset >= size {
-                return Err(Errno::NXIO);
-            }
-            for extent in &page.extents {
-                let end = extent.offset.saturating_add(extent.length);
-                match seek {
-                    Seek::Data if extent.offset < size => return Ok(extent.offset.max(offset)),
-                    Seek::Data => return Err(Errno::NXIO),
-                    Seek::Hole if extent.offset > at => return Ok(at.min(size)),
-                    Seek::Hole => at = at.max(end),
-                }
-            }
-            let complete_to = page.complete_to.max(at);
-            match seek {
-                Seek::Data if complete_to >= size => return Err(Errno::NXIO),
-                Seek::Hole if complete_to > at || at >= size => return Ok(at.min(size)),
-                Seek::Data | Seek::Hole => at = complete_to,
-            }
-        }
-    }
-}
-
-/// `grep` and `cp` look for holes in every file. `None`: the leader has to be asked.
-fn seek_in_known_extents(inode: &Inode, offset: u64, seek: Seek) -> Option<FsResult<u64>> {
-    let state = inode.state();
-    let content = state.content.as_ref()?;
-    // The whole rest is planned, so a walk through a large sparse file would take quadratic time.
-    if content.size.checked_sub(offset)? > SEEK_KNOWN_BYTES_MAX || offset == content.size {
-        return None;
-    }
-    let parts = content.extents.plan(offset..content.size).ok()?;
-    let is_wanted = |part: &&Part| (part.source == Source::Hole) == (seek == Seek::Hole);
-    Some(match (parts.iter().find(is_wanted), seek) {
-        (Some(part), _) => Ok(part.offset),
-        (None, Seek::Hole) => Ok(content.size),
-        (None, Seek::Data) => Err(Errno::NXIO),
-    })
 }
 
 #[cfg(test)]

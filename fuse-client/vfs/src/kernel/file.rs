@@ -5,8 +5,10 @@ use std::sync::{Arc, OnceLock};
 
 use blockstore::{ReadAhead, ReadAheadOptions};
 use futures::future::BoxFuture;
+use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
+use meta_client::ClientError;
 use parking_lot::Mutex;
 use scopeguard::ScopeGuard;
 
@@ -14,7 +16,7 @@ use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Content, Inode, Trouble};
+use crate::inode::{Content, Inode};
 use crate::ledger::Created;
 use crate::log::OpenFile;
 use crate::names::attr::OnLoss;
@@ -82,6 +84,7 @@ impl Kernel {
             lost_lock: AtomicBool::new(file.is_broken),
             number: file.handle,
             read_failure: Mutex::default(),
+            descriptors: Mutex::default(),
         };
         handle.record();
         self.files.insert_as(file.handle, Arc::new(handle));
@@ -91,6 +94,9 @@ impl Kernel {
     pub(crate) fn restore_file(&self, file: &OpenFile) {
         let inode = self.cx.coherence.inodes.acquire(file.ino);
         self.insert_handle(inode.clone(), file);
+        if file.is_writable {
+            self.cx.session().continue_writing(Ino(file.ino));
+        }
         self.refresher
             .inherited(file.ino, file.handle, file.is_writable);
         // The predecessor does not say which descriptors it saw closed.
@@ -212,16 +218,24 @@ impl Kernel {
     async fn open_at_server(
         &self,
         inode: &Inode,
-        write: bool,
+        how: OpenHow,
         caller: Caller,
         again: Option<&Again>,
     ) -> FsResult<(v1::Attr, Open<'_>)> {
-        let ino = inode.ino;
+        let (ino, write) = (inode.ino, how.write);
         self.outbox.settled(&[ino]).await?;
         let generation = self.cx.generation();
         let session = self.cx.session();
         let (opened, at) = if write {
-            session.open(Ino(ino), OPEN_EXTENTS, true).await?
+            match session.open(Ino(ino), OPEN_EXTENTS, true).await {
+                // Another client's data does not fit. This open replaces it, and needs no extents.
+                Err(ClientError::Verdict(FsError::NoSpace | FsError::QuotaExceeded))
+                    if how.truncate =>
+                {
+                    session.open(Ino(ino), 0, true).await?
+                }
+                opened => opened?,
+            }
         } else if let Some(leased) = self.names.open_leased(&session, ino, OPEN_EXTENTS).await {
             self.cx.metrics.cache_hits.inc();
             leased
@@ -261,16 +275,11 @@ impl Kernel {
         if self.data.has_dropped(ino) {
             return Err(Errno::STALE);
         }
-        let trouble = inode
-            .state()
-            .data
-            .health
-            .trouble()
-            .filter(|_| !how.truncate);
-        if let Some(lost) = trouble.and_then(Trouble::lost) {
+        let health = Some(inode.state().data.health).filter(|_| !how.truncate);
+        if let Some(lost) = health.and_then(|it| it.lost()) {
             return Err(lost);
         }
-        if trouble.is_some() {
+        if health.is_some_and(|it| it.concerns_programs()) {
             // Whoever opens the file must not believe in data that could not be stored.
             self.data.flush(inode).await?;
         }
@@ -283,7 +292,7 @@ impl Kernel {
             .or_else(|| self.open_uncreated(inode, how))
         {
             Some(opened) => opened,
-            None => self.open_at_server(inode, how.write, caller, again).await?,
+            None => self.open_at_server(inode, how, caller, again).await?,
         };
         if how.write {
             self.note_links(inode, &attr);
@@ -428,7 +437,7 @@ impl Kernel {
         let unsafe_data = {
             let mut state = inode.state();
             state.data.stop_buffering_attributes();
-            if file.is_writable && state.data.health.failure().is_some() {
+            if file.is_writable && state.data.health.is_refused() {
                 state.data.writer_gave_up();
             }
             !state.data.is_empty() && !state.data.is_rejected()
@@ -436,7 +445,7 @@ impl Kernel {
         if unsafe_data
             && self.close_flushes(&file)
             && !self.data.may_defer(inode)
-            && let Err(error) = self.sync(&file).await
+            && let Err(error) = self.sync_or_protect(&file).await
         {
             // It stays buffered, the flusher tries again, and the open at the server stays with it.
             self.cx.log_of(inode.ino, move |path| {

@@ -19,6 +19,7 @@ use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::handoff::record_session;
 use crate::log::{Entry, LockOwner, Log, OpenFile, Record};
+use crate::types::Caller;
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
 /// after this time: FUSE does not say whether a close was the last one. If its RELEASE takes longer, the
@@ -298,12 +299,10 @@ impl Kernel {
         let (lockers, session) = (self.lockers.lock(), self.cx.session());
         let locked: HashSet<u64> = session.locked().iter().map(|ino| ino.0).collect();
         let unknown = HashSet::from([None]);
-        let users = locked
-            .iter()
-            .flat_map(|ino| lockers.get(ino).unwrap_or(&unknown));
+        let write_locked = session.write_locked().into_iter();
+        let users = write_locked.flat_map(|ino| lockers.get(&ino).unwrap_or(&unknown));
         Fence {
             users: users.copied().collect(),
-            had_write_lock: session.has_write_lock(),
             locked,
         }
     }
@@ -314,11 +313,12 @@ impl Kernel {
         (handle, ino): (u64, u64),
         lock: LockRange,
         wait: bool,
+        caller: Caller,
     ) -> BoxFuture<'_, FsResult<()>> {
         Box::pin(async move {
             self.lock_waits.admit().await;
             if lock.kind == v1::LockKind::Unlock {
-                return self.unlock((handle, ino), lock).await;
+                return self.unlock((handle, ino), lock, caller).await;
             }
             // Whoever has lost a lock is to learn that first.
             if let Err(Errno::IO) = self.file(handle) {
@@ -331,7 +331,8 @@ impl Kernel {
                 && self.locks.are_held(ino, lock.owner, lock.flock)
                 && self.locks.were_exclusive(ino);
             if may_weaken {
-                self.flush_for_unlock(&*self.file(handle)?, &lock).await?;
+                self.flush_for_unlock(&*self.file(handle)?, &lock, caller)
+                    .await?;
                 self.store_closed(ino).await?;
             }
             match wait {
@@ -363,12 +364,17 @@ impl Kernel {
     }
 
     /// Makes sure that the next holder of the lock sees what was written.
-    async fn flush_for_unlock(&self, file: &FileHandle, lock: &LockRange) -> FsResult<()> {
+    async fn flush_for_unlock(
+        &self,
+        file: &FileHandle,
+        lock: &LockRange,
+        caller: Caller,
+    ) -> FsResult<()> {
         let inode = &file.inode;
         let mut flushed = Ok(());
         if self.locked_ranges.strongest(inode.ino, lock) == v1::LockKind::Write {
             self.outbox.hasten();
-            flushed = self.refresher.flush_mappings(inode.ino).await;
+            flushed = self.write_back_for(file, caller).await;
         }
         // SQLite changes its mapped index in every transaction. While no other host has the file
         // open, the recall of the delegation commits such pages soon enough.
@@ -379,12 +385,12 @@ impl Kernel {
         if is_only_mapped && self.data.may_defer(inode) {
             return flushed;
         }
-        self.sync(file).await.and(flushed)
+        self.sync_or_protect(file).await.and(flushed)
     }
 
     pub(super) fn note_locked(&self, handle: u64, ino: u64) {
         let file = self.files.get(handle).ok();
-        let user = file.and_then(|file| Some(file.opener.get()?.uid));
+        let user = file.and_then(|file| file.user());
         self.lockers.lock().entry(ino).or_default().insert(user);
         self.cx.coherence.set_locked(ino, true);
     }
@@ -400,9 +406,14 @@ impl Kernel {
     }
 
     /// Who gets the lock next must see what was written under it. If that can't be stored, the lock ends all the same.
-    async fn unlock(&self, (handle, ino): (u64, u64), lock: LockRange) -> FsResult<()> {
+    async fn unlock(
+        &self,
+        (handle, ino): (u64, u64),
+        lock: LockRange,
+        caller: Caller,
+    ) -> FsResult<()> {
         let mut synced = match self.file(handle) {
-            Ok(file) => self.flush_for_unlock(&file, &lock).await,
+            Ok(file) => self.flush_for_unlock(&file, &lock, caller).await,
             Err(Errno::IO) => Err(Errno::IO),
             // The kernel unlocks what was closed, too.
             Err(_) => Ok(()),

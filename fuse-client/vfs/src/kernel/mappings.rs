@@ -1,21 +1,80 @@
 //! Lets data that was written through a mapping count like other written data.
 //!
-//! FUSE reports neither `mmap` nor `munmap`. Any O_RDWR handle may therefore have dirty pages in
+//! A file that [may be mapped](crate::coherence::view::Views::may_be_mapped) can have dirty pages in
 //! the kernel, also after its `close`, until a RELEASE for which no program waits.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use heliofs_proto::v1::FileKind;
 
-use super::Kernel;
-use crate::errno::FsResult;
+use super::{Kernel, file_lease};
+use crate::data::handle::FileHandle;
+use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
 use crate::names::namespace::Looked;
 use crate::names::sync::Scope;
+use crate::types::Caller;
 
 impl Kernel {
+    /// Whether the kernel can have dirty pages of the file.
+    fn may_have_dirty_pages(&self, ino: u64) -> bool {
+        let views = &self.cx.coherence.views;
+        views.may_be_mapped(ino) && views.get(ino).is_some_and(|it| it.most() > 0)
+    }
+
+    /// The files of which that is true.
+    fn mapped_files(&self) -> BTreeSet<u64> {
+        let writers = self.files.all().into_iter().filter(|it| it.is_writable);
+        let inos = writers.map(|it| it.inode.ino);
+        inos.filter(|ino| self.may_have_dirty_pages(*ino)).collect()
+    }
+
+    /// Moves what programs have written through mappings into the buffer. The caller must hold no
+    /// kernel lock.
+    pub(crate) async fn write_back_mappings(&self, ino: u64) -> FsResult<()> {
+        if !self.may_have_dirty_pages(ino) {
+            return Ok(());
+        }
+        match self.refresher.flush_mappings(ino).await {
+            // A RELEASE follows the last page, and the file may be gone after it.
+            Err(error) if self.may_have_dirty_pages(ino) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Calls [`Self::write_back_mappings`] for all files.
+    pub(crate) async fn write_back_all_mappings(&self) -> FsResult<()> {
+        let files = self.mapped_files().into_iter();
+        let written = join_all(files.map(|ino| self.write_back_mappings(ino))).await;
+        written.into_iter().collect()
+    }
+
+    /// Like [`Self::write_back_mappings`], but without breaking a lease of the `caller`.
+    pub(super) async fn write_back_for(&self, file: &FileHandle, caller: Caller) -> FsResult<()> {
+        let ino = file.inode.ino;
+        if !self.may_have_dirty_pages(ino) {
+            return Ok(());
+        }
+        // Only a file with a single handle can have a write lease.
+        if file.inode.state().handles == 1 {
+            let mut descriptors = file.descriptors.lock().clone();
+            let looked = self.cx.runtime.spawn_blocking(move || {
+                (
+                    file_lease::is_held(caller.pid, ino, &mut descriptors),
+                    descriptors,
+                )
+            });
+            let (is_leased, descriptors) = looked.await.map_err(|_| Errno::IO)?;
+            *file.descriptors.lock() = descriptors;
+            if is_leased {
+                return self.collect_pages(ino).await;
+            }
+        }
+        self.write_back_mappings(ino).await
+    }
+
     /// Before a write lock of `locked` ends: flushes the mapped data of the files that were closed
     /// or unmapped under it. Earlier closes do not count, because every `exec` causes some, and
     /// each costs a probe.
@@ -29,11 +88,7 @@ impl Kernel {
             closed.retain(|it| it.ino != locked && it.state().mapping.closed_at >= Some(since));
             closed.retain(|it| !it.state().unlinked);
             for inode in &closed {
-                let flushed = self.refresher.flush_mappings(inode.ino).await;
-                // A RELEASE follows the last page, and the file may be gone after it.
-                if self.refresher.may_be_mapped(inode.ino) {
-                    flushed?;
-                }
+                self.write_back_mappings(inode.ino).await?;
             }
             closed.retain(|it| it.state().has_closed_mapped_data());
             if !closed.is_empty() {
@@ -46,7 +101,7 @@ impl Kernel {
 
     /// Notes the `close` of a descriptor that may leave a mapping behind.
     pub(super) fn note_close(&self, inode: &Inode) {
-        if self.refresher.may_be_mapped(inode.ino) {
+        if self.may_have_dirty_pages(inode.ino) {
             inode.state().mapping.closed_at = Some(Instant::now());
         }
     }
@@ -54,7 +109,7 @@ impl Kernel {
     /// Before a link or a rename publishes the file: takes its dirty pages from the kernel, which
     /// writes a page back before it drops it. A probe would wait for the locks of that call.
     pub(crate) async fn collect_pages(&self, ino: u64) -> FsResult<()> {
-        if self.refresher.may_be_mapped(ino) {
+        if self.may_have_dirty_pages(ino) {
             self.refresher.drop_pages(ino, 0).await?;
         }
         Ok(())
@@ -66,9 +121,7 @@ impl Kernel {
         (parent, name): (u64, &'a [u8]),
     ) -> BoxFuture<'a, FsResult<()>> {
         Box::pin(async move {
-            let mut open = self.files.all();
-            open.retain(|it| it.is_writable && self.refresher.may_be_mapped(it.inode.ino));
-            let mapped: BTreeSet<u64> = open.into_iter().map(|it| it.inode.ino).collect();
+            let mapped = self.mapped_files();
             if mapped.is_empty() {
                 return Ok(());
             }

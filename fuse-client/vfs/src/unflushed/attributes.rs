@@ -80,6 +80,9 @@ impl Unflushed {
             ctime: now.max(committed.ctime.saturating_add(1)),
             user,
         });
+        if self.pieces.is_empty() {
+            self.updater = Some(user);
+        }
         if let Some(mtime) = mtime {
             self.set_mtime(mtime);
         }

@@ -115,6 +115,11 @@ impl Unflushed {
         self.pieces.tail.is_unanswered()
     }
 
+    /// Whether the data needs a commit that has not been sent yet, unless a flush is running.
+    pub(crate) fn needs_commit(&self) -> bool {
+        !self.is_empty() && !self.is_in_doubt() && self.deferral.queued().is_none()
+    }
+
     /// That commit, which has only appends, has timed out.
     pub(crate) fn timed_out(&mut self, commit: OverdueCommit) {
         if !self.is_empty() && self.is_in_doubt() {

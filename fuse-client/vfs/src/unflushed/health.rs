@@ -11,6 +11,8 @@ pub(crate) struct Health {
     pub(super) trouble: Option<Trouble>,
     /// After a failed flush: when the background tries again, and the pause before that.
     pub(super) retry: Option<(Instant, Duration)>,
+    /// A program's own flush has had the failure, and it may have ignored that.
+    has_failed_a_program: bool,
 }
 
 impl Health {
@@ -33,6 +35,17 @@ impl Health {
         self.trouble.is_some_and(Trouble::is_refusal)
     }
 
+    /// Whether the data does not fit, or a program's own flush has failed. Any other failure of a
+    /// background flush changes nothing for programs.
+    pub(crate) fn concerns_programs(&self) -> bool {
+        self.is_refused() || self.failure().is_some() && self.has_failed_a_program
+    }
+
+    /// A `close`, an `fsync` or an unlock returns the failure, if there is one.
+    pub(crate) fn report_to_program(&mut self) {
+        self.has_failed_a_program = self.failure().is_some();
+    }
+
     /// Whether a flush has failed, even if no program is told.
     pub(crate) fn is_retrying(&self) -> bool {
         self.retry.is_some()
@@ -43,7 +56,7 @@ impl Health {
         self.retry.is_none_or(|(at, _)| now >= at)
     }
 
-    /// Programs get `errno` until a flush succeeds. What is lost stays so.
+    /// A flush has failed with `errno`, which holds until one succeeds. What is lost stays so.
     pub(crate) fn fail(&mut self, errno: Errno) {
         if self.lost().is_none() {
             self.trouble = Some(Trouble::Failed(errno));
@@ -53,6 +66,7 @@ impl Health {
     /// Ends a failure. What is lost stays so.
     pub(crate) fn recover(&mut self) {
         self.trouble.take_if(|it| it.failure().is_some());
+        self.has_failed_a_program = false;
     }
 
     /// Takes what the ledger says about the file.

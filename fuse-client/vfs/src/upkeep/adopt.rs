@@ -1,7 +1,9 @@
 //! A mount goes on after it has lost its session.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
+use heliofs_proto::ids::Ino;
 use meta_client::{ClientError, Session};
 
 use super::{RENEW_PAUSE, Upkeep};
@@ -34,10 +36,12 @@ impl Upkeep {
         let epoch = self.cx.epoch();
         let files = self.kernel.files.all();
         for file in &files {
-            if fence.stops(file.inode.ino, file.is_writable) {
+            if fence.stops(file.inode.ino, file.is_writable, file.user()) {
                 file.lose_lock();
             }
         }
+        let writers = files.iter().filter(|it| it.is_writable);
+        let written: HashSet<u64> = writers.map(|it| it.inode.ino).collect();
         let mut lost = Vec::new();
         for inode in self.cx.coherence.inodes.all() {
             // Not while a flush is under way under the old session.
@@ -72,6 +76,9 @@ impl Upkeep {
                 }
                 !state.data.is_empty()
             };
+            if is_dirty || written.contains(&inode.ino) {
+                session.continue_writing(Ino(inode.ino));
+            }
             if !is_dirty {
                 continue;
             }
@@ -81,14 +88,17 @@ impl Upkeep {
                 _ => match self.data.take_up_written(&inode, epoch, &found) {
                     // The lock's next holder has taken the file over, which needs no operator.
                     Err(Overtaken::Changed)
-                        if fence.had_write_lock && progress == Progress::Staged =>
+                        if fence.had_write_lock() && progress == Progress::Staged =>
                     {
                         Err(Overtaken::ChangedBeforeSync)
                     }
                     taken => taken,
                 },
             };
-            if taken == Err(Overtaken::ChangedBeforeSync) {
+            if matches!(
+                taken,
+                Err(Overtaken::ChangedBeforeSync | Overtaken::Unlocked)
+            ) {
                 self.kernel.stop_writers(inode.ino);
             }
             lost.extend(taken.err().map(|why| (inode.clone(), why)));
@@ -104,9 +114,9 @@ impl Upkeep {
         for (inode, _) in &lost {
             self.data.settle(inode);
         }
-        if fence.had_write_lock {
+        if fence.had_write_lock() {
             tracing::error!(
-                "a write lock has ended with the session, so all files that were open for writing fail until they are closed"
+                "a write lock has ended with the session, so all files that its user had open for writing fail until they are closed"
             );
         }
         tracing::info!("resumed with a new session");

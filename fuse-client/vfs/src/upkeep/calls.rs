@@ -52,6 +52,9 @@ impl Upkeep {
         if let Err(errno) = self.outbox.settled_all(None).await {
             return (1, format!("namespace operations: {errno}"));
         }
+        if let Err(errno) = self.kernel.write_back_all_mappings().await {
+            return (1, format!("mapped pages: {errno}"));
+        }
         let mut failed = self.data.flush_all().await;
         let why = {
             let dirty = self.data.dirty.lock();

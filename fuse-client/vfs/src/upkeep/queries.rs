@@ -36,13 +36,15 @@ impl Upkeep {
         let overdue = Arc::new(AtomicUsize::new(0));
         let mut notices = Vec::new();
         while receiver.recv_many(&mut notices, RECALLS_MAX).await > 0 {
-            let mut queries = Vec::new();
+            let (mut queries, mut flushes) = (Vec::new(), Vec::new());
             for notice in notices.drain(..) {
                 match notice {
                     HolderNotice::AttrQuery(query) => queries.push(query),
+                    HolderNotice::Flush(request) => flushes.push(request),
                     _ => self.data.unprotected.notify_one(),
                 }
             }
+            self.flush_on_request(flushes);
             let responded = self.clone().respond(queries, overdue.clone());
             self.cx.spawn_until_stop(responded);
         }

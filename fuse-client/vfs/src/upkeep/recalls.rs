@@ -102,15 +102,29 @@ impl Upkeep {
                 session.return_lease(*recall);
             }
         };
+        let inos = recalls.keys().copied().collect();
+        self.flush_for_others(&session, inos, FLUSHES_MAX, &give_back)
+            .await;
+    }
+
+    /// Calls `done` for each file as soon as other hosts need not wait for it any more: it is
+    /// clean, or `flushes_max` flushes have succeeded, or an explicit `--recall-wait` has passed.
+    pub(super) async fn flush_for_others(
+        &self,
+        session: &Session,
+        inos: Vec<u64>,
+        flushes_max: usize,
+        done: &(impl Fn(u64) + Sync),
+    ) {
         let mut dirty = Vec::new();
-        for ino in recalls.keys() {
-            match self.must_flush(*ino) {
+        for ino in inos {
+            match self.must_flush(ino) {
                 Some(sized) => dirty.push(sized),
-                None => give_back(*ino),
+                None => done(ino),
             }
         }
         let drain = async |mut inodes: Vec<Arc<Inode>>| {
-            let drained = self.drain(&session, &mut inodes, &give_back);
+            let drained = self.drain(session, &mut inodes, flushes_max, done);
             let Some(wait) = self.recall_wait() else {
                 return drained.await;
             };
@@ -128,7 +142,7 @@ impl Upkeep {
                     tracing::warn!(path, "--recall-wait has expired, so a write delegation is returned without its data: other clients see the last committed version");
                 });
                 inode.state().data.let_others_in();
-                give_back(inode.ino);
+                done(inode.ino);
             }
         };
         join_all(self.data.groups(dirty).into_iter().map(drain)).await;
@@ -191,6 +205,7 @@ impl Upkeep {
         &self,
         session: &Session,
         inodes: &mut Vec<Arc<Inode>>,
+        flushes_max: usize,
         give_back: &(impl Fn(u64) + Sync),
     ) {
         let mut flushes: BTreeMap<u64, usize> = BTreeMap::new();
@@ -215,7 +230,7 @@ impl Upkeep {
             }
             inodes.retain(|inode| {
                 // A directory's delegation may have let another close return in the meantime.
-                let is_flushed = flushes.get(&inode.ino) >= Some(&FLUSHES_MAX)
+                let is_flushed = flushes.get(&inode.ino) >= Some(&flushes_max)
                     && !inode.state().data.deferral.is_held_back();
                 let is_done = is_flushed || self.must_flush(inode.ino).is_none();
                 if is_done {

@@ -194,7 +194,7 @@ impl Session {
             ino: ino.0,
             extents_max,
             write,
-            was_open: false,
+            ..v1::Open::default()
         };
         let began = Instant::now();
         loop {
@@ -247,6 +247,9 @@ impl Session {
     pub fn open_covered(&self, ino: Ino, write: bool) {
         let mut state = self.shared().state.lock();
         state.opens.add_untold(ino.0, Instant::now());
+        if write {
+            state.opens.note_writer(ino.0);
+        }
         if write && self.shared().options.takes_leases {
             state.holds.cover(ino.0);
         }
@@ -511,6 +514,7 @@ impl Session {
             offset,
             length,
             extents_max,
+            ..v1::GetExtents::default()
         });
         expect_body!(self.read(body).await?, Extents, "get_extents")
     }
@@ -528,6 +532,7 @@ impl Session {
             offset: 0,
             length: u64::MAX,
             extents_max,
+            ..v1::GetExtents::default()
         });
         let response = settle(self.call_with(body, Wish::SpeculativeLease).await?)?;
         Ok(expect_body!(response, Extents, "get_extents")?.0)

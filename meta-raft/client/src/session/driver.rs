@@ -306,7 +306,12 @@ impl Driver {
         for response in frame.responses {
             gone |= state.answered(response, now, &mut completions);
         }
-        let demands = state.demanded(frame.recalls, frame.attr_queries, frame.store);
+        let demands = state.demanded(
+            frame.recalls,
+            frame.attr_queries,
+            frame.flush_requests,
+            frame.store,
+        );
         let sent = (frame.pong != 0).then(|| state.pong(frame.pong)).flatten();
         wake(state);
         if is_late {

@@ -19,6 +19,9 @@ pub enum HolderNotice {
     /// The leader may have revoked this session's delegations. Call [`Session::reclaim`] for files
     /// with unflushed data.
     Revoked,
+    /// Another client waits until a file is flushed.
+    #[doc(hidden)]
+    Flush(super::FlushRequest),
 }
 
 impl From<v1::AttrQuery> for Recalled {
@@ -68,7 +71,18 @@ impl Session {
     ///
     /// Errors: `Verdict` if the file has changed or is gone, or if the leader does not support
     /// this; otherwise as [`Session::call`].
-    pub async fn reclaim(&self, Ino(ino): Ino, known_seq: u64) -> Result<bool, ClientError> {
+    pub async fn reclaim(&self, ino: Ino, known_seq: u64) -> Result<bool, ClientError> {
+        Ok(self.reclaim_grant(ino, known_seq).await?.is_some())
+    }
+
+    /// Like [`Session::reclaim`], but returns the position from which the delegation has kept
+    /// other clients out.
+    #[doc(hidden)]
+    pub async fn reclaim_grant(
+        &self,
+        Ino(ino): Ino,
+        known_seq: u64,
+    ) -> Result<Option<u64>, ClientError> {
         let mount = self.mount().0;
         let ask = v1::Reclaim {
             ino,
@@ -79,7 +93,7 @@ impl Session {
         if grant != 0 {
             self.recall(Recalled { ino, grant });
         }
-        Ok(grant != 0)
+        Ok((grant != 0).then_some(grant))
     }
 
     /// While this is set, opens do not wait for other clients' unflushed data, so their extents

@@ -20,6 +20,8 @@ struct OpenInode {
     is_inherited: bool,
     /// A deferred create will register it. An `Open` could arrive before the file exists.
     is_expected: bool,
+    /// One of its opens was for writing. That holds until the last one is released.
+    may_write: bool,
 }
 
 /// An unanswered request to register an inode.
@@ -213,6 +215,7 @@ impl Opens {
     pub(super) fn created(&mut self, ino: u64, used: bool, number: u64) -> Need {
         if used {
             self.inodes.entry(ino).or_default().count += 1;
+            self.note_writer(ino);
         }
         self.made(ino, number)
     }
@@ -221,7 +224,7 @@ impl Opens {
     pub(super) fn expect(&mut self, ino: u64) {
         let open = self.inodes.entry(ino).or_default();
         open.count += 1;
-        open.is_expected = true;
+        (open.is_expected, open.may_write) = (true, true);
     }
 
     /// One more open of such a file, if it is still open and its create has no reply yet.
@@ -280,6 +283,16 @@ impl Opens {
             // The open that was to register the inode failed, and with it what a create had registered meanwhile.
             Need::Register
         }
+    }
+
+    /// The inode may be written from now on. Returns whether it is open and that is new.
+    pub(super) fn note_writer(&mut self, ino: u64) -> bool {
+        let open = self.inodes.get_mut(&ino);
+        open.is_some_and(|open| !std::mem::replace(&mut open.may_write, true))
+    }
+
+    pub(super) fn may_write(&self, ino: u64) -> bool {
+        self.inodes.get(&ino).is_some_and(|open| open.may_write)
     }
 
     /// Whether it is open here.

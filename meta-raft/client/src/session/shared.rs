@@ -290,6 +290,10 @@ impl Shared {
                 self.recall(query.into());
             }
         }
+        for request in demands.flushes {
+            // Only a client that has stopped does not take it, and its session is about to end.
+            self.notify(HolderNotice::Flush(request));
+        }
         if let Some(call) = demands.store {
             let watcher = self.options.watcher.as_ref();
             if !watcher.is_some_and(|watcher| watcher.store_all(call)) {

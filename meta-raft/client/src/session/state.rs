@@ -366,6 +366,10 @@ impl State {
     ) -> Result<Ticket, ClientError> {
         let (ino, extents_max) = (open.ino, open.extents_max);
         let ticket = self.opens.add(ino);
+        if open.write && ticket != Ticket::Wait {
+            self.opens.note_writer(ino);
+        }
+        open.may_write = self.opens.may_write(ino);
         match ticket {
             Ticket::Open => {
                 open.was_open = self.opens.is_unreported(ino) || self.opens.is_inherited(ino);
@@ -379,12 +383,21 @@ impl State {
                     offset: 0,
                     length: u64::MAX,
                     extents_max,
+                    opens: extents_max > 0,
+                    may_write: open.may_write,
                 });
                 self.submit_read((body, wish), caller, now)?;
             }
             Ticket::Wait => self.opens.wait(ino, caller),
         }
         Ok(ticket)
+    }
+
+    /// See `Session::continue_writing`.
+    pub(super) fn continue_writing(&mut self, ino: u64, now: Instant) {
+        if self.opens.note_writer(ino) {
+            self.meet(Need::Register, ino, now);
+        }
     }
 
     /// Takes one open back; the last one ends the server's registration.
@@ -468,6 +481,7 @@ impl State {
                 let body = Body::Open(v1::Open {
                     ino,
                     was_open: self.opens.is_unreported(ino),
+                    may_write: self.opens.may_write(ino),
                     ..v1::Open::default()
                 });
                 // Fails only when the session is over, and the registration with it.
@@ -503,9 +517,10 @@ impl State {
         self.locks.inos()
     }
 
-    pub(super) fn has_write_lock(&self) -> bool {
-        let mut locks = self.locks.held().into_iter().filter_map(|held| held.lock);
-        locks.any(|lock| lock.kind() == v1::LockKind::Write)
+    pub(super) fn write_locked(&self) -> Vec<u64> {
+        let locks = self.locks.held().into_iter().filter_map(|held| held.lock);
+        let locks = locks.filter(|lock| lock.kind() == v1::LockKind::Write);
+        locks.map(|lock| lock.ino).collect()
     }
 
     /// Whether an owner holds, or is asking for, locks on an inode.
@@ -586,6 +601,8 @@ impl State {
         volume: String,
         attempt: u64,
     ) -> v1::Hello {
+        let opens = self.opens.registered();
+        let written = opens.iter().filter(|ino| self.opens.may_write(**ino));
         v1::Hello {
             wire_version: WIRE_VERSION,
             volume,
@@ -597,7 +614,12 @@ impl State {
             pid: options.pid,
             read_only: options.read_only,
             complete: options.complete,
-            opens: self.opens.registered(),
+            flushes_files: options
+                .watcher
+                .as_ref()
+                .is_some_and(|it| it.flushes_files()),
+            written_files: written.copied().collect(),
+            opens,
             locks: self.surely_locked().held(),
             volume_token: options.volume_token.clone(),
 

@@ -4,13 +4,13 @@
 //! the client's caches have expired.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeBounds, RangeInclusive};
 use std::time::Instant;
 
-use heliofs_proto::v1::{self, Grant};
+use heliofs_proto::v1::{self, FlushScope, Grant};
 use tokio::sync::{oneshot, watch};
 
-use self::Request::{Confirm, Flush, Lease, Report, Return};
+use self::Request::{Confirm, Flush, FlushFile, Lease, Report, Return};
 use super::Cached;
 use crate::outbox::Outgoing;
 use crate::recalls::Returned;
@@ -27,6 +27,8 @@ pub(crate) enum Request {
     Return(u64, u64),
     /// Report the attributes of the file under such a delegation.
     Report(u64, u64),
+    /// Flush this inode, for the request with this number.
+    FlushFile(u64, u64, FlushScope),
     /// Flush all that it has acknowledged.
     Flush,
 }
@@ -34,6 +36,7 @@ pub(crate) enum Request {
 pub(super) const LEASES: RangeInclusive<Request> = Lease(0)..=Lease(u64::MAX);
 const RETURNS: RangeInclusive<Request> = Return(0, 0)..=Return(u64::MAX, u64::MAX);
 const DELEGATIONS: RangeInclusive<Request> = Return(0, 0)..=Report(u64::MAX, u64::MAX);
+const FILE_FLUSHES: Range<Request> = FlushFile(0, 0, FlushScope::All)..Flush;
 
 #[derive(Default, Debug)]
 pub(super) struct Pending {
@@ -90,8 +93,17 @@ impl Requests {
 
     /// Repeats the requests about delegations on a session's new stream.
     pub(crate) fn repeat(&self, sessions: &Sessions, session: u64) {
+        self.send_again(sessions, session, DELEGATIONS);
+    }
+
+    /// Like [`Self::repeat`], for the requests to flush a file.
+    pub(crate) fn repeat_file_flushes(&self, sessions: &Sessions, session: u64) {
+        self.send_again(sessions, session, FILE_FLUSHES);
+    }
+
+    fn send_again(&self, sessions: &Sessions, session: u64, range: impl RangeBounds<Request>) {
         if let Some(unanswered) = self.0.get(&session) {
-            for (request, pending) in unanswered.borrow().range(DELEGATIONS) {
+            for (request, pending) in unanswered.borrow().range(range) {
                 send(sessions, session, *request, pending.number);
             }
         }
@@ -107,11 +119,12 @@ impl Requests {
         unanswered.is_some_and(|it| it.borrow().range(RETURNS).next().is_some())
     }
 
-    /// Whether somebody waits for a delegation of this session.
+    /// Whether somebody waits for a delegation of this session, or for its flush of a file.
     pub(crate) fn is_waited_for(&self, session: u64) -> bool {
         self.0.get(&session).is_some_and(|unanswered| {
             let all = unanswered.borrow();
-            let mut waiters = all.range(DELEGATIONS).flat_map(|(_, it)| &it.waiters);
+            let awaited = all.range(DELEGATIONS).chain(all.range(FILE_FLUSHES));
+            let mut waiters = awaited.flat_map(|(_, it)| &it.waiters);
             waiters.any(|waiter| !waiter.is_closed())
         })
     }
@@ -126,6 +139,13 @@ impl Requests {
     pub(crate) fn end_delegations(&mut self, session: u64) {
         if let Some(unanswered) = self.0.get(&session) {
             unanswered.send_modify(|all| all.retain(|it, _| !DELEGATIONS.contains(it)));
+        }
+    }
+
+    /// Nobody waits any more until the session has flushed a file.
+    pub(crate) fn end_file_flushes(&mut self, session: u64) {
+        if let Some(unanswered) = self.0.get(&session) {
+            unanswered.send_modify(|all| all.retain(|it, _| !FILE_FLUSHES.contains(it)));
         }
     }
 
@@ -165,6 +185,11 @@ pub(crate) fn send(sessions: &Sessions, session: u64, request: Request, number: 
     match request {
         Return(ino, grant) => outbox.send(Outgoing::Recall(v1::WriteLease { ino, grant })),
         Report(ino, grant) => outbox.query(v1::AttrQuery { ino, grant, number }),
+        FlushFile(ino, number, scope) => outbox.request_flush(v1::FlushRequest {
+            ino,
+            number,
+            scope: scope.into(),
+        }),
         Flush => outbox.send(Outgoing::Store(number)),
         // These travel as the invalidations of their debts.
         Confirm(_) | Lease(_) => {}

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS, Position};
-use heliofs_proto::limits::LEASE_WAIT;
 use heliofs_proto::v1::{self, FileKind, Grant, change::Op as Change, command::Op};
 
 use super::{Session, Soft};
@@ -158,8 +157,9 @@ impl Soft {
 
     /// Whether the session can have a delegation for data that it has already acknowledged.
     pub(crate) fn may_reclaim(&self, session: u64) -> bool {
+        let takes = |it: &Session| it.facts.takes_leases || it.flushes_files && it.may_hold();
         let known = self.sessions.get(session);
-        self.has_holders() && known.is_some_and(|it| it.facts.takes_leases && !it.ending)
+        self.has_holders() && known.is_some_and(|it| takes(it) && !it.ending)
     }
 
     /// Waits for a hold; its session is asked once, however many wait.
@@ -218,15 +218,13 @@ impl Soft {
         }
     }
 
-    /// Sessions that are silent while somebody waits for their holds: for longer than [`STANDSTILL`], or than [`LEASE_WAIT`] if their stream
-    /// ended. That is how it looks when a process died, and what it has not stored does not come any more.
+    /// Sessions that are unresponsive while somebody waits for their holds or their flushes.
     pub fn overdue(&self, now: Instant) -> Vec<u64> {
-        let silent = |known: &Session| {
-            known.silence(now) >= STANDSTILL || known.left.is_some_and(|at| now >= at + LEASE_WAIT)
-        };
         let sessions = self.sessions.iter();
         let overdue = sessions.filter(|(id, known)| {
-            !known.ending && silent(known) && self.grants.debts.requests.is_waited_for(**id)
+            !known.ending
+                && known.is_unresponsive(now)
+                && self.grants.debts.requests.is_waited_for(**id)
         });
         overdue.map(|(id, _)| *id).collect()
     }
@@ -237,6 +235,7 @@ impl Soft {
     pub fn pass_over(&mut self, session: u64) {
         let may_hold = self.has_holders() && self.knows(session);
         let requests = &mut self.grants.debts.requests;
+        requests.end_file_flushes(session);
         self.recalls.forget_earlier(requests, session);
         if !may_hold {
             return self.recalls.end_session(requests, session);

@@ -37,6 +37,7 @@ impl Soft {
         let is_granted = expires.is_some_and(|it| it.name_lifetime.is_some())
             && file.is_none_or(is_eligible)
             && self.grants.may_lease(session, ino, now)
+            && self.writers.others(session, ino).next().is_none()
             && !self
                 .history
                 .may_have_changed(position, self.seen, is_concerned);

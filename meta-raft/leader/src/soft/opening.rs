@@ -32,6 +32,7 @@ impl Soft {
         }
         let requests = &mut self.grants.debts.requests;
         self.recalls.return_earlier(requests, session, ino);
+        self.writers.remove(session, ino);
         if self.opens.release(session, ino, last) {
             self.freed(&[ino])
         } else {

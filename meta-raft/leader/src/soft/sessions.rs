@@ -4,9 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
+use heliofs_proto::limits::LEASE_WAIT;
 use heliofs_proto::v1;
 
 use super::ClientFacts;
+use super::holding::STANDSTILL;
 use crate::grants::Post;
 use crate::interest::StreamId;
 use crate::outbox::{Outbox, Outgoing};
@@ -30,6 +32,8 @@ pub(crate) struct Session {
     pub(crate) name_lifetime: Option<Duration>,
     /// See `Hello.follows_promotion`.
     pub(super) follows_promotion: bool,
+    /// See `Hello.flushes_files`.
+    pub(super) flushes_files: bool,
     /// Its latest report.
     pub(super) activity: Option<v1::ClientActivity>,
     pub(super) lock_waits: usize,
@@ -52,6 +56,7 @@ impl Session {
             evicted: false,
             name_lifetime: None,
             follows_promotion: false,
+            flushes_files: false,
             activity: None,
             lock_waits: 0,
             stored: v1::Stored::default(),
@@ -66,6 +71,12 @@ impl Session {
     /// For how long no leader has heard it. Time without a leader does not count.
     pub(super) fn silence(&self, now: Instant) -> Duration {
         self.silent_before + now.saturating_duration_since(self.heard)
+    }
+
+    /// Whether others no longer wait for its unflushed changes. A stream ends when a process dies,
+    /// so that shortens the wait.
+    pub(super) fn is_unresponsive(&self, now: Instant) -> bool {
+        self.silence(now) >= STANDSTILL || self.left.is_some_and(|at| now >= at + LEASE_WAIT)
     }
 
     /// Unless it has attached in this term and said otherwise.

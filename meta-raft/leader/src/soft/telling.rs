@@ -24,6 +24,10 @@ impl Soft {
         let position = applied.position;
         self.seen = self.seen.max(position);
         self.tick(now);
+        // The reply may be delayed, and nobody must get a read lease of a new file meanwhile.
+        for ino in Makes::of(command).made(&applied.reply) {
+            self.begin_writing(command.session, ino, now);
+        }
         let by = self.sessions.stream_of(command.session);
         let post = self.sessions.post(position, now);
         let distant = self.grants.recall_ahead(applied, post);
@@ -183,9 +187,13 @@ impl Soft {
         makes: Makes,
         reply: v1::Reply,
     ) {
+        let made = makes.made(&reply);
+        for &ino in &made {
+            self.begin_writing(session, ino, Instant::now());
+        }
         outbox.send(Outgoing::Response(v1::Response {
             id,
-            registration: self.opens.made(session, makes.made(&reply)),
+            registration: self.opens.made(session, made),
             ..reads::carrying(v1::response::Body::Reply(reply))
         }));
     }

@@ -152,17 +152,7 @@ impl SessionStream {
         if let Some(Op::Rename(rename)) = &command.op {
             let held = self.recall_below(rename, &mut wanted).await?;
             if !held.is_empty() {
-                // The session will use a new sequence, so this one must never take effect. An
-                // attempt from an earlier stream has been applied once an empty command has.
-                leader
-                    .node
-                    .propose(volume.id, Op::Yielded(v1::Yield::default()))
-                    .await?;
-                let waiting = v1::Reply {
-                    held,
-                    ..Default::default()
-                };
-                return Ok(self.answered_before(&command).unwrap_or(waiting));
+                return self.postpone(&command, held).await;
             }
         }
         if let Some(top) = self.tree_of(&command)? {
@@ -178,6 +168,9 @@ impl SessionStream {
             recalled = volume.soft().wait_for_earlier(session, || named(&command));
             if !recalled.is_empty() {
                 continue;
+            }
+            if let Some(file) = self.flush_before(&command).await? {
+                return self.postpone(&command, vec![file]).await;
             }
             let proposed = match asks_again {
                 true => std::mem::take(&mut command),
@@ -204,6 +197,23 @@ impl SessionStream {
                 return Ok(reply);
             }
         }
+    }
+
+    /// The reply that makes the session send the command again, after it has waited for `held`.
+    async fn postpone(
+        &self,
+        command: &v1::Command,
+        held: Vec<v1::Grant>,
+    ) -> Result<v1::Reply, Failed> {
+        // The session will use a new sequence, so this one must never take effect. An attempt from
+        // an earlier stream has been applied once an empty command has.
+        let empty = Op::Yielded(v1::Yield::default());
+        self.leader.node.propose(self.volume.id, empty).await?;
+        let waiting = v1::Reply {
+            held,
+            ..Default::default()
+        };
+        Ok(self.answered_before(command).unwrap_or(waiting))
     }
 
     /// The reply to a command that took effect before the volume was handed over, or before an earlier leader died, and is sent again

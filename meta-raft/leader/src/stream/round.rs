@@ -54,6 +54,7 @@ impl Round {
             body,
             opened,
             grant: 0,
+            has_awaited_writers: false,
             wishes,
         });
     }
@@ -92,6 +93,8 @@ pub(super) struct Read {
     pub opened: Option<Registered>,
     /// The number of the hold that it was granted; 0: none.
     pub grant: u64,
+    /// The other writers of the file that it opens have been asked to flush.
+    pub has_awaited_writers: bool,
     pub wishes: Wishes,
 }
 
@@ -183,7 +186,10 @@ impl SessionStream {
                 true => volume.soft().pin(),
                 false => None,
             };
-            let is_shared = volume.soft().has_other_holders(session);
+            let (is_shared, removals) = {
+                let soft = volume.soft();
+                (soft.has_other_holders(session), soft.writers.removals())
+            };
             let (position, answered) = match &pin {
                 Some(pin) => self.answer_all(&pin.view(), &turn, wanted, false),
                 // The lead was lost, and what is complete is not known yet.
@@ -199,7 +205,10 @@ impl SessionStream {
                 None => Position::START,
             };
             let mut ready = Vec::with_capacity(answered.len());
-            for (read, (answer, recalled)) in turn.into_iter().zip(answered) {
+            for (mut read, (mut answer, mut recalled)) in turn.into_iter().zip(answered) {
+                if recalled.is_empty() {
+                    recalled = self.await_writers(&mut read, &mut answer, removals);
+                }
                 if !recalled.is_empty() {
                     waits.push((read, recalled));
                     continue;

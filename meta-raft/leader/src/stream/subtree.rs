@@ -16,9 +16,9 @@ use super::{SessionStream, all_returned};
 use crate::delegations::{Delegation, Trees, Whose, found, walk};
 use crate::{Failed, reads};
 
-/// How long a rename may occupy its session's window before the session is told to ask again. A
+/// How long a command may occupy its session's window before the session is told to ask again. A
 /// healthy mount flushes its closed files in about a second.
-const RECALL_WAIT: Duration = Duration::from_secs(3);
+pub(super) const RECALL_WAIT: Duration = Duration::from_secs(3);
 
 impl SessionStream {
     /// Waits until other sessions have returned their delegations below what `rename` moves.

@@ -51,11 +51,11 @@ impl Data {
         Refused::Failed(Errno::STALE)
     }
 
-    /// A lock is about to end. What could not be stored, of whichever file, is not to cover what is written under the next one.
+    /// A lock is about to end. What a program could not store, of whichever file, is not to cover what is written under the next one.
     pub(crate) fn lock_ends(&self) {
         for inode in self.dirty.lock().values() {
             let mut state = inode.state();
-            if state.data.health.failure().is_some() || state.data.health.is_retrying() {
+            if state.data.health.concerns_programs() {
                 state.data.let_others_in();
             }
         }

@@ -1,7 +1,7 @@
 //! Flush: uploads what is left of files' buffered data and commits everything, in order.
 //!
 //! Upload first, commit after. Data leaves the buffer only when its commit was answered; when anything fails it stays, the
-//! caller gets an error, and so does everybody who asks later, until a flush succeeds. Files that are flushed together share
+//! caller gets an error, and the next flush tries again. Files that are flushed together share
 //! segments ([`super::pack`]) and commits.
 
 mod overdue;
@@ -20,7 +20,7 @@ use meta_client::ClientError;
 
 use super::at_end::Attempts;
 use super::conflict::Refused;
-use super::upload::uploaded;
+use super::upload::{Sealing, uploaded};
 use crate::buffer::batches::Upload;
 use crate::buffer::pieces::{Frame, SentPiece};
 use crate::buffer::shared::facts::SentAppends;
@@ -253,7 +253,12 @@ impl Data {
                 if may_inline && attempt == 0 {
                     self.seal_awaited(inode.ino, &mut state);
                 }
-                self.seal(inode, &mut state, false);
+                let sealing = if attempt == 0 {
+                    Sealing::Packed
+                } else {
+                    Sealing::Unshared
+                };
+                self.seal(inode, &mut state, sealing);
                 let flush = state.data.begin_flush();
                 under_way.push(Flushed::new(inode, flush.sealed));
                 flushes.push((place, flush));

@@ -211,6 +211,13 @@ impl Flusher {
         }
         // What somebody is at is left to the next look: others would wait for it.
         inodes.retain(|inode| inode.changing.try_lock().is_ok());
+        for inode in &inodes {
+            // Small data does not wait for a bucket that fails. Its move finds out when that ends.
+            let mut state = inode.state();
+            if self.data.uploader.has_failed() || state.data.health.is_retrying() {
+                self.data.seal_awaited(inode.ino, &mut state);
+            }
+        }
         let flushed = self.data.flush_many(&inodes).await;
         for (inode, flushed) in inodes.iter().zip(flushed) {
             let Err(error) = flushed else { continue };

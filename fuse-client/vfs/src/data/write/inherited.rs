@@ -223,7 +223,7 @@ impl Recovery {
             data.take_up_written(inode, facts.stamp.epoch, found)
         };
         if let Err(why) = taken {
-            if why == Overtaken::ChangedBeforeSync {
+            if matches!(why, Overtaken::ChangedBeforeSync | Overtaken::Unlocked) {
                 (self.stop_writers)(ino);
             }
             data.give_over(inode, why);

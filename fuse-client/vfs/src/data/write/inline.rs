@@ -2,8 +2,8 @@
 //!
 //! A plaintext file of at most 4 KiB always is, and stays there. Any other small flush that somebody
 //! waits for is too, because one round of the cluster is faster than an upload and that round. Such
-//! data moves to the bucket later. Background flushes upload, which spares the Raft log. So do new
-//! files that are closed in a [crowd](super::crowd).
+//! data moves to the bucket later. Background flushes upload unless uploads are failing, which spares
+//! the Raft log. So do new files that are closed in a [crowd](super::crowd).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,7 +18,7 @@ use heliofs_proto::limits::{
 use parking_lot::Mutex;
 
 use super::crowd::{Crowd, LIGHT_BYTES_MAX};
-use super::upload::uploaded;
+use super::upload::{Sealing, uploaded};
 use crate::context::Context;
 use crate::data::Data;
 use crate::errno::FsResult;
@@ -120,10 +120,9 @@ impl Data {
         {
             return Some(0);
         }
-        // After a failed upload, the flush must find out whether the bucket works again.
-        let is_healthy = state.data.health.trouble().is_none() && !self.mover.is_full(ino);
+        let has_room = !state.data.health.is_refused() && !self.mover.is_full(ino);
         // Staged bytes may have left the memory.
-        (is_healthy && !state.data.staged.has_records()).then(|| state.data.pieces().bytes())
+        (has_room && !state.data.staged.has_records()).then(|| state.data.pieces().bytes())
     }
 
     /// Somebody waits for this file's flush: seals its data inline if the policy admits that.
@@ -151,7 +150,7 @@ impl Data {
             if !uploads {
                 return Some(waiting);
             }
-            self.seal(inode, &mut state, false);
+            self.seal(inode, &mut state, Sealing::Packed);
             let upload = state.data.batches().upload(first)?;
             drop(state);
             self.uploader.pack_soon(takes);

@@ -12,6 +12,7 @@ use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, CORE_LEVEL_SMALL_DATA};
 use heliofs_proto::v1;
 
 use super::flush::{Applied, Placed};
+use super::upload::Sealing;
 use crate::buffer::batches::Upload;
 use crate::data::Data;
 use crate::errno::FsResult;
@@ -29,7 +30,7 @@ impl Data {
         } else if let Ok(_changing) = inode.changing.try_lock() {
             let mut state = inode.state();
             if state.data.may_queue() && state.data.deferral.queued().is_none() {
-                self.seal(inode, &mut state, false);
+                self.seal(inode, &mut state, Sealing::Packed);
                 drop(state);
                 self.uploader.pack();
             }
@@ -81,7 +82,7 @@ impl Data {
         if state.needs_the_bucket(self.inline.inline_bytes_max()) {
             self.seal_awaited(inode.ino, &mut state);
         } else {
-            self.seal(inode, &mut state, false);
+            self.seal(inode, &mut state, Sealing::Packed);
         }
         state.data.is_sealed_inline()
     }

@@ -16,7 +16,7 @@ use meta_client::Session;
 use super::backlog::Backlog;
 use super::inline::InlinePolicy;
 use crate::context::Context;
-use crate::errno::FsResult;
+use crate::errno::{Errno, FsResult};
 use crate::inode::{FileState, Inode};
 use crate::outbox::Outbox;
 
@@ -25,6 +25,9 @@ const SPARE_BYTES: u64 = 64 << 20;
 
 /// The most that a writer asks for in advance, where the cluster has no spare space to give.
 const ADVANCE_BYTES_MAX: u64 = 4 << 20;
+
+/// The cluster grants a session no more reservations than this, however much space is free.
+const RESERVATIONS_MAX: usize = 64;
 
 /// Requests for one file, while concurrent writes use up what is granted.
 const ATTEMPTS_MAX: usize = 4;
@@ -115,6 +118,48 @@ impl Reservations {
             wanted /= 8;
         }
         true
+    }
+
+    /// Whether the file is known to have no limit at all.
+    pub(crate) fn is_unlimited(&self, inode: &Inode) -> bool {
+        let (session, state) = (self.cx.session.load().id(), inode.state());
+        let scope = self.cx.space.of(session).scope(inode.ino);
+        scope.is_some_and(|it| it == SCOPE_UNLIMITED && !self.misses_limit(it, &state))
+    }
+
+    /// Fails with ENOSPC or EDQUOT if the file could not grow by `bytes` now.
+    pub(crate) async fn check_fit(&self, inode: &Inode, bytes: u64) -> FsResult<()> {
+        let session = self.cx.session();
+        if bytes == 0 || self.cover(&session, inode, bytes) == Ok(Outcome::Reserved) {
+            return Ok(());
+        }
+        // What this mount knows of the quota may be outdated, so the cluster decides.
+        self.outbox.settled(&[inode.ino]).await?;
+        let _reserving = self.cx.space.reserving.lock().await;
+        let (volume, keep) = (session.stat_fs(Ino(0)).await?, self.in_use(&session));
+        let can_reserve =
+            volume.limits() != SpaceLimits::Unspecified && keep.len() < RESERVATIONS_MAX;
+        let fits_quotas = if can_reserve {
+            let op = v1::Reserve {
+                ino: inode.ino,
+                bytes,
+                spare_bytes: SPARE_BYTES,
+                ..v1::Reserve::default()
+            };
+            let granted = self.send_reserve(&session, keep, op).await?;
+            // Other clients soon return the spare space that is in the way.
+            if granted.bytes >= bytes || granted.contended {
+                return Ok(());
+            }
+            volume.limits() != SpaceLimits::Quotas
+        } else {
+            bytes <= inode.state().quota_room
+        };
+        let free = volume.capacity_bytes_max.saturating_sub(volume.used_bytes);
+        if volume.capacity_bytes_max != 0 && bytes > free {
+            return Err(Errno::NOSPC);
+        }
+        fits_quotas.then_some(()).ok_or(Errno::DQUOT)
     }
 
     /// Whether the file's dirty data is sure to fit.

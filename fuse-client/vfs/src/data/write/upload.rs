@@ -1,6 +1,7 @@
 //! Buffered bytes into the bucket: what fills a segment has it for itself.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use blockstore::{Kind, SegmentStore};
 use bytes::Bytes;
@@ -39,6 +40,18 @@ pub(super) async fn uploaded(mut upload: Awaited) -> Uploaded {
     done.unwrap_or(Err(Errno::IO))
 }
 
+/// What is sealed of a file's buffer, and whether it shares segments.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sealing {
+    /// Only the runs that fill a segment.
+    FullSegments,
+    /// Everything. What fills no segment is packed with the data of other files.
+    Packed,
+    /// Everything, in segments of its own. A packed segment is freed when the files that have
+    /// committed first are removed, and the others then have to upload again.
+    Unshared,
+}
+
 /// Builds segments and puts them into the bucket.
 pub(crate) struct Uploader {
     pub(super) cx: Arc<Context>,
@@ -50,6 +63,8 @@ pub(crate) struct Uploader {
     pub(super) packer: Packer,
     /// Segments that are built and uploaded at once.
     pub(super) upload_turns: Semaphore,
+    /// The last upload that has ended has failed.
+    has_failed: AtomicBool,
 }
 
 impl Uploader {
@@ -71,7 +86,12 @@ impl Uploader {
             abandoned,
             packer: Packer::default(),
             upload_turns: Semaphore::new(uploads),
+            has_failed: AtomicBool::new(false),
         })
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
     }
 
     /// Brings into memory what of `frames` is in records only.
@@ -125,6 +145,7 @@ impl Uploader {
             _ => store.put_for_file(segment, 0),
         };
         let stored = self.backlog.measured(bytes, put).await;
+        self.has_failed.store(stored.is_err(), Ordering::Relaxed);
         record.dirty = stored.map_err(|error| {
             // The store has said why, and whoever wants the data stored says of which file it is.
             tracing::debug!(segment = id.0, %error, "upload failed");
@@ -140,14 +161,14 @@ impl Uploader {
 }
 
 impl Data {
-    /// Freezes what is not on its way yet (`full_only`: only full runs). What fills a segment is uploaded at once, the rest waits
-    /// for [`Uploader::pack`].
+    /// Freezes what is not on its way yet. What is packed waits for [`Uploader::pack`], and the rest is uploaded at once.
     pub(crate) fn seal(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
         state: &mut FileState,
-        full_only: bool,
+        sealing: Sealing,
     ) {
+        let full_only = sealing == Sealing::FullSegments;
         if !state.data.pieces().has_unsent() {
             return;
         }
@@ -168,7 +189,7 @@ impl Data {
             let memory: u64 = frames.iter().map(Frame::memory).sum();
             if inline {
                 Upload::Inline(Arc::new(frames))
-            } else if bytes < segment_bytes {
+            } else if bytes < segment_bytes && sealing != Sealing::Unshared {
                 let memory = self.cx.coherence.budget.upload(memory);
                 Upload::Segment(self.uploader.packer.add(frames, memory))
             } else {

@@ -21,6 +21,9 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, RawDir, Statx, StatxFlags};
 /// The child makes a few shallow calls.
 const STACK_BYTES: usize = 64 << 10;
 
+/// A program has the file's write lease. The kernel's own error would also mean a lack of processes.
+pub(super) const LEASED: Errno = Errno::ETXTBSY;
+
 /// What the child does with the file, after the kernel has looked up its path.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Call {
@@ -70,7 +73,10 @@ impl Job<'_> {
             }
             Call::Chown => rustix::fs::chown(self.path, None, None)?,
             Call::Close => {
-                let file = rustix::fs::open(self.path, OFlags::NONBLOCK, Mode::empty())?;
+                let file = match rustix::fs::open(self.path, OFlags::NONBLOCK, Mode::empty()) {
+                    Err(rustix::io::Errno::WOULDBLOCK) => return Err(LEASED.into()),
+                    opened => opened?,
+                };
                 nix::unistd::close(file.into_raw_fd())?;
             }
         }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::ids::Position;
+use heliofs_proto::v1;
 
 use super::{Failure, Purpose, Refresher};
 use crate::cancel;
-use crate::coherence::view::Writer;
+use crate::coherence::view::{Pages, Writer};
 use crate::errno::{Errno, FsResult};
 use crate::kernel::file::Opened;
 use crate::types::Entry;
@@ -57,6 +58,12 @@ impl Refresher {
                 && !view.has_writer(Writer::Mappable);
             appends_beside_others || reads_beside_others
         });
+        let coherence = &self.cx.coherence;
+        let may_have_holes = |(attr, _): (v1::Attr, Position)| attr.allocated < attr.size;
+        if mode == libc::O_RDWR && coherence.cache.attr(ino).is_none_or(may_have_holes) {
+            // The kernel has cached a count of blocks that shows them.
+            coherence.invalidate_now(ino, None);
+        }
         Caching { opened, is_direct }
     }
 
@@ -126,24 +133,37 @@ impl Refresher {
         }
     }
 
-    /// Whether the kernel can have dirty pages of the file.
-    pub(crate) fn may_be_mapped(&self, ino: u64) -> bool {
-        let view = self.cx.coherence.views.get(ino);
-        view.is_some_and(|it| it.most() > 0 && it.has_writer(Writer::Mappable))
-    }
-
-    /// Returns when the mount has everything that programs have written through mappings.
-    pub(crate) async fn flush_mappings(self: &Arc<Self>, ino: u64) -> FsResult<()> {
-        if !self.may_be_mapped(ino) {
+    /// Makes the reads that follow an `fsync` show what other hosts had committed when it returned.
+    /// The caller holds the inode lock, which rules out a probe, but lets no write race with a drop.
+    pub(crate) async fn synced(self: &Arc<Self>, ino: u64) -> FsResult<()> {
+        let coherence = &self.cx.coherence;
+        let attr = self.names.get_attr(ino).await?.attr;
+        coherence.check_pages(ino, attr.data_seq, false);
+        coherence.kernel_knows(ino).await;
+        let pages = self.view(ino, |view| std::mem::take(&mut view.pages));
+        if pages == Pages::Good {
             return Ok(());
         }
+        // An interrupted caller has given the lock up.
+        let dropped = self.drop_pages(ino, 0).await.and(cancel::check());
+        if dropped.is_err() {
+            self.view(ino, |view| view.pages = view.pages.max(pages));
+        }
+        dropped
+    }
+
+    /// Returns when the mount has everything that programs have written through mappings. The
+    /// caller must hold no kernel lock.
+    pub(crate) async fn flush_mappings(self: &Arc<Self>, ino: u64) -> FsResult<()> {
         let _permit = self.permits.acquire().await;
         match self.probe(ino, Purpose::Flush, None).await {
             Ok(_) => Ok(()),
             Err(Failure::File(error)) => Err(error),
             Err(Failure::Overtaken) => Err(Errno::IO),
             Err(Failure::Impossible(error)) => {
-                self.warn_once(&error);
+                if error.raw_os_error() != Some(super::child::LEASED as i32) {
+                    self.warn_once(&error);
+                }
                 // The kernel writes a dirty page back before it drops it. Older kernels do not wait
                 // for the writes that they have queued already: see docs/design/kernel.md.
                 self.drop_pages(ino, 0).await

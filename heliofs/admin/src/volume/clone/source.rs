@@ -205,6 +205,7 @@ impl<'a> Source<'a> {
             offset,
             length,
             extents_max: EXTENTS,
+            ..v1::GetExtents::default()
         });
         Ok(read!(self, read, Extents, {
             let page = self.session.get_extents(Ino(ino), offset, length, EXTENTS);

@@ -4,8 +4,8 @@ use heliofs_proto::ids::ALL_HOLDS;
 use heliofs_proto::v1::{self, request::Body};
 
 use super::{Instant, State};
-use crate::session::Recalled;
 use crate::session::holder::real_recalls;
+use crate::session::{FlushRequest, Recalled};
 
 /// What one frame asks for.
 #[derive(Default)]
@@ -16,6 +16,7 @@ pub(in crate::session) struct Demands {
     pub(in crate::session) withheld_recalls: Vec<Recalled>,
     pub(in crate::session) is_revoked: bool,
     pub(in crate::session) queries: Vec<v1::AttrQuery>,
+    pub(in crate::session) flushes: Vec<FlushRequest>,
     /// The result of [`State::asked_to_store`].
     pub(in crate::session) store: Option<u64>,
 }
@@ -42,13 +43,19 @@ impl State {
         &mut self,
         recalls: Vec<v1::WriteLease>,
         queries: Vec<v1::AttrQuery>,
+        flushes: Vec<v1::FlushRequest>,
         store: u64,
     ) -> Demands {
+        let stream = (self.welcome.session, self.line());
+        let flushes = flushes.into_iter();
         let is_revoked = recalls.iter().any(|it| it.ino == ALL_HOLDS);
         let recalls: Vec<Recalled> = real_recalls(recalls, &queries).collect();
         let mut demands = Demands {
             is_revoked,
             queries,
+            flushes: flushes
+                .map(|request| FlushRequest { request, stream })
+                .collect(),
             store: (store != 0).then(|| self.asked_to_store(store)),
             ..Demands::default()
         };

@@ -1,0 +1,79 @@
+//! Flushes the files that other clients are about to open, or whose attributes they are about to set.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::v1::FlushScope;
+use meta_client::{ClientError, FlushRequest, Session};
+use tokio::time::sleep;
+
+use super::Upkeep;
+use crate::data::write::flusher::RETRY_MIN;
+use crate::errno::Errno;
+
+impl Upkeep {
+    /// Responds to each request once its file is flushed. One flush serves equal requests. Unequal
+    /// ones run apart, because collecting mapped pages waits for a local `chmod`, which may be
+    /// waiting for the other client's flush.
+    pub(super) fn flush_on_request(self: &Arc<Self>, requests: Vec<FlushRequest>) {
+        let mut by_work: BTreeMap<(u64, FlushScope), Vec<FlushRequest>> = BTreeMap::new();
+        for request in requests {
+            let work = (request.ino(), request.scope());
+            by_work.entry(work).or_default().push(request);
+        }
+        for ((ino, scope), requests) in by_work {
+            let (upkeep, session) = (self.clone(), self.outbox.newest());
+            self.cx.spawn_until_stop(async move {
+                let error = match scope {
+                    FlushScope::Attributes => upkeep.flush_attributes(&session, ino).await,
+                    FlushScope::Buffered => upkeep.flush_buffered(&session, ino).await,
+                    FlushScope::All => upkeep.flush_with_mappings(&session, ino).await,
+                };
+                for request in requests {
+                    session.flushed(request, error);
+                }
+            });
+        }
+    }
+
+    async fn flush_attributes(&self, session: &Session, ino: u64) -> FsError {
+        while session.gone().is_none() {
+            match self.data.settle_attributes(ino).await {
+                Ok(()) => break,
+                Err(ClientError::Verdict(error)) => return error,
+                Err(error) => tracing::debug!(ino, %error, "cannot commit attributes yet"),
+            }
+            sleep(RETRY_MIN).await;
+        }
+        FsError::None
+    }
+
+    async fn flush_buffered(&self, session: &Session, ino: u64) -> FsError {
+        let inode = self.cx.coherence.inodes.get(ino);
+        let is_late = inode.as_ref().is_some_and(|it| it.state().data.is_late());
+        // Nobody waits a second time for data that has outlasted `--recall-wait`.
+        if !is_late || self.recall_wait().is_none() {
+            // What a writer adds after the request need not be visible, so one flush is enough.
+            self.flush_for_others(session, vec![ino], 1, &|_| {}).await;
+        }
+        match inode.and_then(|it| it.state().data.health.failure()) {
+            Some(Errno::NOSPC) => FsError::NoSpace,
+            Some(Errno::DQUOT) => FsError::QuotaExceeded,
+            _ => FsError::None,
+        }
+    }
+
+    async fn flush_with_mappings(&self, session: &Session, ino: u64) -> FsError {
+        let collected = self.kernel.write_back_mappings(ino).await;
+        match (self.flush_buffered(session, ino).await, collected) {
+            (FsError::None, Err(error)) => {
+                self.cx.log_of(ino, move |path| {
+                    tracing::warn!(path, %error, "cannot write mapped pages back, so another client's open fails");
+                });
+                FsError::Busy
+            }
+            (error, _) => error,
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Which sessions may have unflushed writes of which files. Pure.
+//!
+//! A session is a writer of a file from its first open for writing until it releases the file. A
+//! client releases a file only when all of its data is committed, so the committed state of a file
+//! without writers is its whole state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use heliofs_proto::v1::FsError;
+
+#[derive(Default)]
+struct Writer {
+    /// Why its last flush for an open has failed.
+    rejection: Option<FsError>,
+    /// Its changes of the modification time that wait for the other writers.
+    time_changes: u32,
+}
+
+/// The writers of one volume.
+#[derive(Default)]
+pub(crate) struct Writers {
+    /// By inode and session.
+    by_file: BTreeMap<(u64, u64), Writer>,
+    /// The same keys, by session and inode.
+    by_session: BTreeSet<(u64, u64)>,
+    removals: u64,
+    requests: u64,
+}
+
+impl Writers {
+    /// Returns whether the session was not a writer of the file before.
+    pub(crate) fn add(&mut self, session: u64, ino: u64) -> bool {
+        self.by_file.entry((ino, session)).or_default();
+        self.by_session.insert((session, ino))
+    }
+
+    pub(crate) fn remove(&mut self, session: u64, ino: u64) {
+        if self.by_session.remove(&(session, ino)) {
+            self.by_file.remove(&(ino, session));
+            self.removals += 1;
+        }
+    }
+
+    /// Keeps the session a writer of only those files for which `keep` is true.
+    pub(crate) fn retain(&mut self, session: u64, keep: impl Fn(u64) -> bool) {
+        let files = self.by_session.range((session, 0)..=(session, u64::MAX));
+        let ended: Vec<u64> = files.map(|it| it.1).filter(|ino| !keep(*ino)).collect();
+        for ino in ended {
+            self.remove(session, ino);
+        }
+    }
+
+    /// Rises whenever a writer ends. A view from before that may lack its last commit.
+    pub(crate) fn removals(&self) -> u64 {
+        self.removals
+    }
+
+    /// A number that no earlier flush request has had.
+    pub(crate) fn next_request(&mut self) -> u64 {
+        self.requests += 1;
+        self.requests
+    }
+
+    /// Each written inode with its writer.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.by_file.keys().copied()
+    }
+
+    fn except(&self, session: u64, ino: u64) -> impl Iterator<Item = (u64, &Writer)> {
+        let writers = self.by_file.range((ino, 0)..=(ino, u64::MAX));
+        let writers = writers.map(|((_, writer), state)| (*writer, state));
+        writers.filter(move |(writer, _)| *writer != session)
+    }
+
+    /// The writers of the file other than `session`.
+    pub(crate) fn others(&self, session: u64, ino: u64) -> impl Iterator<Item = u64> {
+        self.except(session, ino).map(|(writer, _)| writer)
+    }
+
+    /// Records the outcome of a writer's flush for an open.
+    pub(crate) fn flushed(&mut self, session: u64, ino: u64, error: FsError) {
+        if let Some(writer) = self.by_file.get_mut(&(ino, session)) {
+            writer.rejection = (error != FsError::None).then_some(error);
+        }
+    }
+
+    /// Why a writer other than `session` cannot commit its data, if one has said so.
+    pub(crate) fn rejection(&self, session: u64, ino: u64) -> Option<FsError> {
+        self.except(session, ino).find_map(|(_, it)| it.rejection)
+    }
+
+    /// Whether the writer's own change of the modification time waits for the other writers.
+    pub(crate) fn is_changing_time(&self, session: u64, ino: u64) -> bool {
+        let writer = self.by_file.get(&(ino, session));
+        writer.is_some_and(|it| it.time_changes > 0)
+    }
+
+    /// Such a wait begins (`change` is 1) or ends (-1).
+    pub(crate) fn count_time_change(&mut self, session: u64, ino: u64, change: i32) {
+        if let Some(writer) = self.by_file.get_mut(&(ino, session)) {
+            writer.time_changes = writer.time_changes.saturating_add_signed(change);
+        }
+    }
+}
