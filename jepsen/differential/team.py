@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from .calls import Actor, Event, Round
 from .program import Hung, Program, Script
-from .scenes import cast
+from .scenes.scene import cast
 
 
 class Team:
