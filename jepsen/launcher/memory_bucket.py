@@ -1,14 +1,16 @@
 """An in-memory S3 server with the timing of a cloud bucket.
 
-Usage: memory_bucket PORT GET_MS PUT_MS MB_PER_SECOND
+Usage: memory_bucket PORT GET_MS PUT_MS MB_PER_SECOND [SLOW_SHARE SLOW_PUT_MS]
 
 Each request waits for its first byte and is then limited per connection. The server checks no
 signatures or checksums, so that it takes little CPU time from the client under test.
+A random share of the uploads can take SLOW_PUT_MS instead of PUT_MS.
 `GET /counters` returns the number of requests and of bytes sent.
 """
 
 import collections
 import json
+import random
 import re
 import sys
 import threading
@@ -32,14 +34,25 @@ def wait_until(moment: float) -> None:
 class Bucket(ThreadingHTTPServer):
     request_queue_size = 1024
 
-    def __init__(self, port: int, get_ms: float, put_ms: float, mb_per_second: float) -> None:
+    def __init__(
+        self,
+        port: int,
+        get_ms: float,
+        put_ms: float,
+        mb_per_second: float,
+        slow_share: float = 0,
+        slow_put_ms: float = 0,
+    ) -> None:
         super().__init__(("127.0.0.1", port), Request)
         self.get_seconds = get_ms / 1e3
-        self.put_seconds = put_ms / 1e3
+        self._put_ms, self._slow_share, self._slow_put_ms = put_ms, slow_share, slow_put_ms
         self.bytes_per_second = mb_per_second * 1e6
         self.objects: dict[str, bytes] = {}
         self.counters: collections.Counter[str] = collections.Counter()
         self.counting = threading.Lock()
+
+    def put_seconds(self) -> float:
+        return (self._slow_put_ms if random.random() < self._slow_share else self._put_ms) / 1e3
 
     def count(self, name: str, amount: int) -> None:
         with self.counting:
@@ -89,7 +102,7 @@ class Request(BaseHTTPRequestHandler):
             self.reply(200, counters.encode())
             return
         server.count(self.command, 1)
-        latency = server.put_seconds if self.command == "PUT" else server.get_seconds
+        latency = server.put_seconds() if self.command == "PUT" else server.get_seconds
         wait_until(start + latency + len(body) / server.bytes_per_second)
         if self.command == "POST":
             self.delete_objects(bucket, body)

@@ -10,7 +10,10 @@ from .sandbox import ENVIRONMENT
 
 
 def start_memory_bucket(servers: Servers, port: int, *timing: float) -> str:
-    """`timing` is the milliseconds per GET and per PUT, and the MB/s of a connection."""
+    """`timing` is the milliseconds per GET and per PUT, and the MB/s of a connection.
+
+    It may go on with the share of slow uploads and their milliseconds.
+    """
     module = f"{__package__}.memory_bucket"
     servers.start(f"bucket-{port}", sys.executable, "-m", module, port, *timing)
     servers.retry(lambda: counters(port))
