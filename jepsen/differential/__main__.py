@@ -42,15 +42,22 @@ def parse_options() -> argparse.Namespace:
     add("--scenes", type=some_of(SCENES), default=",".join(SCENES), help="what the programs do")
     faults = [*FAULTS, *MOUNT_FAULTS, "none"]
     add("--faults", type=some_of(faults), default=",".join(FAULTS), help=", ".join(faults))
+    add("--io-timeout", type=int, default=3, metavar="SECONDS", help="of the mounts, with outages")
     add("--deferred", action="store_true", help="mount with --deferred, and excuse what it risks")
     add("--mount-flags", type=shlex.split, default="", help="as in --mount-flags=--writeback")
     add("--encrypt", action="store_true", help="use an encrypted volume")
     add("--csi", action="store_true", help="mount a claim as the Helm chart's pods do")
-    add("--keep-going", action="store_true", help="continue after a wrong result")
+    add("--keep-going", action="store_true", help="continue after a wrong result, and count them")
     add("--dir", type=Path, default="chaos-runs/differential", help="for the logs of a failure")
     add("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     options.deferred |= "--writeback" in options.mount_flags
+    if options.deferred and options.faults == list(FAULTS):
+        # The revocation of a killed mount's delegations would pass for a late recovery.
+        options.faults.remove("kill-spare")
+    if "--writeback" in options.mount_flags and options.scenes == list(SCENES):
+        # Such an fsync waits only for the local disk.
+        options.scenes.remove("barrier")
     if options.deferred and set(options.faults) & set(MOUNT_FAULTS):
         parser.error(f"mounts that defer may lose changes in {', '.join(MOUNT_FAULTS)}; omit those")
     if options.csi and {"partition", "kill-mount"} & set(options.faults):
@@ -59,8 +66,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("kill-mount ends locks and descriptors, so it needs --scenes outputs")
     if "partition" in options.faults and not shutil.which("nft"):
         parser.error("partition needs nft in PATH; install nftables")
-    if options.time <= 0:
-        parser.error("--time must be above 0")
+    if options.time <= 0 or options.io_timeout <= 0:
+        parser.error("--time and --io-timeout must be above 0")
     if not options.inside and not (
         options.program.is_file() and os.access(options.program, os.X_OK)
     ):
@@ -82,6 +89,7 @@ def run_inside(options: argparse.Namespace) -> int:
         defers=options.deferred,
         encrypt=options.encrypt,
         csi=options.csi,
+        io_timeout=options.io_timeout,
         keep_going=options.keep_going,
     )
     try:

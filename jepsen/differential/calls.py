@@ -5,6 +5,11 @@ from dataclasses import dataclass
 PAGE = 4096
 # Reads of a whole file and mappings have this length.
 WHOLE = 1 << 20
+# No other scene has files on this mount, so one scene can kill it at any time.
+SPARE = "d"
+WRITES = {"write", "pwrite", "rwf_append", "sendfile_to", "copy_file_range"}
+# These end a process that the call `spawn` has started.
+ENDINGS = ("exit", "kill")
 
 
 @dataclass(frozen=True)
@@ -13,11 +18,13 @@ class Error:
 
 
 Value = int | str | bytes | Error | None
+# EFAULT stands for SIGBUS.
+LOSSES = {Error("EIO"), Error("EFAULT")}
 
 
 @dataclass(frozen=True)
 class Call:
-    """The name and the arguments of a method of `Files`."""
+    """The name and the arguments of a method of `Files`, or a step that `Process` takes."""
 
     name: str
     arguments: tuple[int | float | str, ...]
@@ -50,15 +57,16 @@ class Turn:
     """Calls that one program makes in a row.
 
     A turn that `overlaps` starts together with the one before it. It must either begin by waiting
-    for a lock that the other one releases, or be independent of it.
+    for a lock that the other one releases, or be independent of it. After a turn that
+    `kills_mount`, the program's whole mount is killed and mounted again.
     """
 
     actor: Actor
     calls: list[Call]
     overlaps: bool = False
+    kills_mount: bool = False
 
 
-# At the end of a round, every write has been flushed, or its file has been closed.
 Round = list[Turn]
 
 
@@ -72,6 +80,12 @@ class Event:
     got: Value
     began: float
     ended: float
+    # The call failed in an outage, and the program has ignored that or made the call again.
+    went_on: bool = False
+
+    @property
+    def stops(self) -> bool:
+        return self.got != self.expected and not self.went_on
 
 
 @dataclass
@@ -80,3 +94,5 @@ class Fault:
     target: str
     began: float
     ended: float = float("inf")
+    # In an outage, the seconds for which the mounts wait for the bucket.
+    io_timeout: float = 0

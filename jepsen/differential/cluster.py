@@ -25,7 +25,7 @@ OWN_MOUNTS = "/proc/self/ns/mnt"
 # In seconds. A silent mount loses its delegations after 10, and its session and locks after 30.
 SILENCE = 11
 # All processes share loopback, so the packet filter recognizes a mount by its group.
-GROUPS = {"a": 7101, "b": 7102, "c": 7103}
+GROUPS = {"a": 7101, "b": 7102, "c": 7103, "d": 7104}
 # The manual tells the operator to try again after these.
 BUSY = ("waiting for a file lock", "did not finish in time")
 
@@ -161,10 +161,14 @@ class Cluster(cluster.Cluster):
         encrypt: bool,
         attach: Attach,
         node_flags: Sequence[str] = (),
+        s3_url: str | None = None,
     ) -> None:
+        """Without `s3_url`, the bucket is a directory."""
         super().__init__(program, "node", PORTS[:nodes], [*TIMERS, *node_flags])
         self.form()
         flags = ["--storage", "file", "--bucket", os.path.abspath("bucket")]
+        if s3_url:
+            flags = ["--storage", "s3", "--bucket", s3_url]
         if encrypt:
             os.environ["HELIOFS_PASSPHRASE"] = "a passphrase for tests"
             flags.append("--encrypt")

@@ -29,6 +29,13 @@ class Draw:
     def length(self) -> int:
         return max(1, self.offset())
 
+    def bulk(self) -> int:
+        """A length that is too large to commit inline, so that its flush needs the bucket."""
+        return self._random.randint(33 * PAGE, 48 * PAGE)
+
+    def sometimes_sync(self, flags: str) -> str:
+        return flags + self._random.choices(["", "|SYNC", "|DSYNC"], [18, 1, 1])[0]
+
     def gap(self) -> list[Call]:
         """The longest gaps outlast the attribute cache, the flush age and a lease."""
         (longest,) = self._random.choices([0, 0.002, 0.1, 1.5, 6], [70, 15, 12, 2, 1])
@@ -44,6 +51,7 @@ class Draw:
             [call("lseek", name, offset, "SET"), call("read", name, length)],
             [call("lseek", name, 0, "END")],
             [call("sendfile_from", name, self._random.choice([0, offset]), WHOLE)],
+            [call("copy_sparsely", name)],
             self.mapped(name, is_mapped, call("load", name, 0, WHOLE)),
         ]
         return self._random.choice(choices)

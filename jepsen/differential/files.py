@@ -51,6 +51,7 @@ class Files:
         self._root = root
         self._fds: dict[str, int] = {}
         self._maps: dict[str, int] = {}
+        self._paths: dict[str, bytes] = {}
         self._scratch = os.memfd_create("scratch")
         self._buffer = ctypes.create_string_buffer(WHOLE)
 
@@ -69,17 +70,16 @@ class Files:
         if what.name not in ("load", "store") or what.arguments[0] not in self._maps:
             return what
         name, offset, length, *rest = what.arguments
-        size = min(os.fstat(self._fd(str(name))).st_size, WHOLE)
+        # A mapping can outlive its descriptor.
+        size = min(os.stat(self._fds.get(str(name), self._paths[str(name)])).st_size, WHOLE)
         length = min(int(length), size)
         return call(what.name, name, min(int(offset), size - length), length, *rest)
 
     def abandon(self) -> None:
-        """Releases everything. Files that have lost data may fail once more."""
         for name in list(self._maps):
             self.munmap(name)
         for name in list(self._fds):
-            with suppress(OSError):
-                self.close(name)
+            self.close_blindly(name)
         os.close(self._scratch)
 
     def _path(self, path: str) -> bytes:
@@ -107,14 +107,20 @@ class Files:
     def chmod(self, path: str, mode: str) -> None:
         libc("chmod", self._path(path), int(mode, 8))
 
-    def open(self, name: str, path: str, flags: str) -> None:
+    def open(self, name: str, path: str, flags: str, mode: str = "644") -> None:
         bits = sum(getattr(os, f"O_{flag}") for flag in flags.split("|"))
-        self._fds[name] = libc("open", self._path(path), bits, 0o644)
+        self._fds[name] = libc("open", self._path(path), bits, int(mode, 8))
+        self._paths[name] = self._path(path)
 
     # Descriptors
 
     def close(self, name: str) -> None:
         libc("close", self._fds.pop(name, -1))
+
+    def close_blindly(self, name: str) -> None:
+        """For a file that may fail, because it has lost data or its mount is dead."""
+        with suppress(OSError):
+            self.close(name)
 
     def fsync(self, name: str) -> None:
         libc("fsync", self._fd(name))
@@ -170,6 +176,26 @@ class Files:
     def copy_file_range(self, source: str, start: int, target: str, to: int, length: int) -> int:
         ends = [self._fd(source), pointer(start), self._fd(target), pointer(to)]
         return self._copy("copy_file_range", ends, length, 0)
+
+    def copy_sparsely(self, name: str) -> bytes:
+        """What `cp` and `tar -S` copy. They skip what `fstat` and `lseek` describe as holes."""
+        status, position = os.fstat(self._fd(name)), self.lseek(name, 0, "CUR")
+        size = min(status.st_size, WHOLE)
+        copy, end = bytearray(size), 0
+        try:
+            while status.st_blocks and end < size:
+                start = self.lseek(name, end, "DATA")
+                end = min(self.lseek(name, start, "HOLE"), size)
+                while start < end and (data := self.pread(name, start, end - start)):
+                    copy[start : start + len(data)] = data
+                    start += len(data)
+        except OSError as error:
+            # This one says that only a hole is left.
+            if error.errno != errno.ENXIO:
+                raise
+        finally:
+            self.lseek(name, position, "SET")
+        return bytes(copy)
 
     # Mappings. The kernel touches the pages, so that a bad one is an error and kills no process.
 

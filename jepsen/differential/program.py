@@ -4,16 +4,22 @@ import os
 import time
 import traceback
 from collections.abc import Sequence
+from ctypes import c_double
+from dataclasses import replace
 from multiprocessing import Pipe
 from typing import Any
 
 from .calls import Actor, Call, Event, Value
-from .files import Files, libc
+from .files import libc
+from .outages import can_go_on
+from .process import Process
 
 NOBODY = 65534
 CLONE_NEWPID = 0x20000000
 # Longer than every timeout of a mount.
 PATIENCE = 240
+# In seconds. A program pauses for this long before it repeats a call that has failed.
+RETRY_PAUSE = 0.2
 
 Script = list[tuple[Call, Value]]
 
@@ -23,16 +29,19 @@ class Hung(Exception):
 
 
 class Performer:
-    """The part that runs in the process."""
+    """The part that runs in the process.
 
-    def __init__(self, actor: Actor, local: str, mount: str) -> None:
-        self._actor, self._roots = actor, (local, mount)
-        self._local, self._mount = Files(local), Files(mount)
+    `outage_until` is shared memory with the moment until which the bucket may cause errors.
+    """
+
+    def __init__(self, actor: Actor, local: str, mount: str, outage_until: c_double) -> None:
+        self._actor, self._roots, self._outage_until = actor, (local, mount), outage_until
+        self._local, self._mount = Process(local), Process(mount)
 
     def enter(self, directory: str) -> None:
         self._local.abandon()
         self._mount.abandon()
-        self._local, self._mount = (Files(f"{root}/{directory}") for root in self._roots)
+        self._local, self._mount = (Process(f"{root}/{directory}") for root in self._roots)
 
     def rehearse(self, calls: Sequence[Call]) -> Script:
         fitted = map(self._local.fit, calls)
@@ -42,18 +51,27 @@ class Performer:
         """Stops at the first difference, because later calls may rely on a lock that failed."""
         events = []
         for call, expected in script:
-            began = time.monotonic()
-            got = self._mount.run(call)
-            events.append(Event(self._actor, call, expected, got, began, time.monotonic()))
-            if got != expected:
+            events.append(self._attempt(call, expected))
+            while events[-1].went_on and call.name != "close":
+                time.sleep(RETRY_PAUSE)
+                events.append(self._attempt(call, expected))
+            if events[-1].stops:
                 break
         return events
+
+    def _attempt(self, call: Call, expected: Value) -> Event:
+        began = time.monotonic()
+        got = self._mount.run(call)
+        event = Event(self._actor, call, expected, got, began, time.monotonic())
+        if got != expected and began <= self._outage_until.value and can_go_on(event):
+            return replace(event, went_on=True)
+        return event
 
 
 class Program:
     """Forks, so create all programs before the first thread."""
 
-    def __init__(self, actor: Actor, local: str, mount: str) -> None:
+    def __init__(self, actor: Actor, local: str, mount: str, outage_until: c_double) -> None:
         self.actor = actor
         self._pipe, theirs = Pipe()
         self._pid = os.fork()
@@ -63,7 +81,7 @@ class Program:
         try:
             self._pipe.close()
             confine(actor)
-            performer = Performer(actor, local, mount)
+            performer = Performer(actor, local, mount, outage_until)
             while request := theirs.recv():
                 theirs.send(getattr(performer, request[0])(request[1]))
         except (EOFError, ConnectionError):

@@ -1,8 +1,10 @@
 """The ways in which programs share files. Each scene draws rounds from a seed, without I/O."""
 
+from .jobs import Jobs, Standby
 from .locking import Counter, Locks, Log, Ranges
 from .reopening import Names, Outputs, Reopen
 from .scene import Scene
+from .syncing import Barrier, Journal
 
 SCENES: dict[str, type[Scene]] = {
     "locks": Locks,
@@ -12,4 +14,8 @@ SCENES: dict[str, type[Scene]] = {
     "reopen": Reopen,
     "names": Names,
     "outputs": Outputs,
+    "jobs": Jobs,
+    "standby": Standby,
+    "barrier": Barrier,
+    "journal": Journal,
 }

@@ -35,7 +35,7 @@ class Locks(WholeFileLocks):
     files = ("f", "g")
 
     def attach(self, actor: Actor) -> list[Call]:
-        flags = self.random.choice(["WRONLY|APPEND", "RDWR|APPEND"])
+        flags = self.draw.sometimes_sync(self.random.choice(["WRONLY|APPEND", "RDWR|APPEND"]))
         return super().attach(actor) + [call("open", f"{it}+", it, flags) for it in self.files]
 
     def work(self, actor: Actor, files: Sequence[str], mode: str) -> list[Call]:

@@ -33,7 +33,7 @@ class Reopen(Scene):
             return [call("chmod", "f", "644"), *self.session("f", "RDONLY", old)]
         if self.draw.chance(0.15):
             return [call("chmod", file, self.random.choice(MODES)), *self.commit()]
-        return self.visit(file, self.random.choice(self.flags))
+        return self.visit(file, self.draw.sometimes_sync(self.random.choice(self.flags)))
 
     def visit(self, path: str, flags: str) -> list[Call]:
         calls = []

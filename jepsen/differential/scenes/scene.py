@@ -22,6 +22,8 @@ class Scene(ABC):
     # No version of the files has a zero within this length.
     filled = 0
     relies_on_close = False
+    # Whether it also runs on the spare mount, if there is one.
+    has_spare = False
     lock_kinds: tuple[str, ...] = ("flock", "posix", "ofd")
 
     def __init__(

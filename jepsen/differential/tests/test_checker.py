@@ -75,6 +75,13 @@ class Checker(unittest.TestCase):
         self.assertIsNone(violation([read(A, Error("ECONNABORTED"), began=1)], CRASH))
         self.rejects_last([WRITE, read(A, Error("ECONNABORTED"))], CRASH)
 
+    def test_only_a_synchronous_write_reports_the_aborted_write_of_a_mapping(self):
+        store = Event(A, call("store", "f", 0, 3, "w00001"), None, None, 0, 1)
+        write = Event(A, WRITE.call, 3, Error("ECONNABORTED"), 4, 5)
+        for flags, wrong in (("RDWR|SYNC", None), ("RDWR", write)):
+            opening = Event(A, call("open", "f", "f", flags), None, None, 0, 0)
+            self.assertIs(violation([opening, store, write], CRASH), wrong)
+
     def test_a_loss_is_silent_unless_a_writer_was_told(self):
         self.assertIsNone(violation([WRITE, read(A, EIO, began=2), read(B, b"old")], CRASH))
         self.rejects_last([WRITE, read(READER, EIO, began=2), read(B, b"old")], CRASH)
