@@ -104,6 +104,9 @@ class Outputs(Reopen):
             for path in paths:
                 flags = self.random.choice(["RDWR", "WRONLY|APPEND", "RDWR|TRUNC"])
                 calls += self.visit(path, f"{flags}|CREAT")
+            if self.draw.chance(0.3):
+                write = call("write", "new", self.draw.bulk(), self.draw.tag())
+                calls += self.session(paths[0], "WRONLY|APPEND", [write])
             # Most of the flush age.
             writes.append(Turn(actor, [*calls, call("idle", 0.7)], overlaps=bool(writes)))
             looks = [it for path in paths for it in opened(path, call("read", "new", WHOLE))]
