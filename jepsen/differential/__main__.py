@@ -52,16 +52,16 @@ def parse_options() -> argparse.Namespace:
     add("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     options.deferred |= "--writeback" in options.mount_flags
-    if options.deferred and options.faults == list(FAULTS):
-        # The revocation of a killed mount's delegations would pass for a late recovery.
+    # With deferral, the revocation of a killed mount's delegations would pass for a late recovery.
+    if (options.deferred or options.csi) and options.faults == list(FAULTS):
         options.faults.remove("kill-spare")
     if "--writeback" in options.mount_flags and options.scenes == list(SCENES):
         # Such an fsync waits only for the local disk.
         options.scenes.remove("barrier")
     if options.deferred and set(options.faults) & set(MOUNT_FAULTS):
         parser.error(f"mounts that defer may lose changes in {', '.join(MOUNT_FAULTS)}; omit those")
-    if options.csi and {"partition", "kill-mount"} & set(options.faults):
-        parser.error("partition and kill-mount do not work with --csi")
+    if options.csi and {"partition", "kill-mount", "kill-spare"} & set(options.faults):
+        parser.error("partition, kill-mount and kill-spare do not work with --csi")
     if "kill-mount" in options.faults and options.scenes != ["outputs"]:
         parser.error("kill-mount ends locks and descriptors, so it needs --scenes outputs")
     if "partition" in options.faults and not shutil.which("nft"):

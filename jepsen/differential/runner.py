@@ -5,7 +5,7 @@ import os
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from ctypes import c_double
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ from launcher.processes import Failure
 from .bucket import Bucket
 from .calls import SPARE, Event, Fault
 from .checker import ended_out_of_contact, recovered_late, violation
-from .cluster import CONTAINED, Cluster, Mount, mount_directly, revocations
+from .cluster import CONTAINED, Attach, Cluster, mount_directly, revocations
 from .outages import without_passing_errors
 from .pods import publish
 from .program import Hung
@@ -80,6 +80,8 @@ class Runner:
         os.umask(0o022)
         os.chmod(".", 0o711)
         nodes = 3 if {"transfer", "kill"} & set(settings.faults) else 1
+        direct = partial(mount_directly, own_group="partition" in settings.faults)
+        attach: Attach = publish if settings.csi else direct
         self._bucket = Bucket() if "outage" in settings.faults else None
         flags = [f"--io-timeout={settings.io_timeout}s"] if self._bucket else []
         users = [it for it in settings.scenes if SCENES[it].has_spare]
@@ -90,7 +92,7 @@ class Runner:
             settings.hosts + spare,
             settings.mount_flags + flags,
             settings.encrypt,
-            self._attach,
+            attach,
             s3_url=self._bucket.url if self._bucket else None,
         )
         mounts = {host: f"{it.path}/work" for host, it in self._cluster.mounts.items()}
@@ -101,11 +103,6 @@ class Runner:
         for scene in settings.scenes:
             own = {host: it for host, it in mounts.items() if host != SPARE or scene in users}
             self._teams[scene] = Team("local", own, self._outage_until, self._kill_spare)
-
-    def _attach(self, program: str, url: str, host: str, flags: Sequence[str]) -> Mount:
-        if self._settings.csi and host != SPARE:
-            return publish(program, url, host, flags)
-        return mount_directly(program, url, host, flags, "partition" in self._settings.faults)
 
     def run(self) -> bool:
         """Returns whether everything was right."""
