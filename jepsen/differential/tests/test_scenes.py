@@ -14,6 +14,7 @@ from differential.checker import violation
 from differential.files import Files
 from differential.scenes import SCENES
 from differential.scenes.jobs import Jobs
+from differential.scenes.scene import ROUNDS
 from differential.team import Team
 
 
@@ -66,9 +67,10 @@ def fails_once():
 class Scenes(unittest.TestCase):
     def test_a_local_file_system_passes(self):
         for name, scene in SCENES.items():
-            with self.subTest(name):
-                # Each job needs a fork, which takes longer than all of its calls.
-                self.assertIsNone(search(name, 2 if issubclass(scene, Jobs) else 3))
+            # Each job needs a fork, which takes longer than all of its calls.
+            rounds = 6 if issubclass(scene, Jobs) else ROUNDS
+            with self.subTest(name), patch("differential.scenes.scene.ROUNDS", rounds):
+                self.assertIsNone(search(name, 3))
 
     def test_a_call_that_succeeds_without_effect_is_noticed(self):
         for scene, method in (
