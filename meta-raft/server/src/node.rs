@@ -1,13 +1,16 @@
 //! Starts and stops a node: stores, Raft, services, drivers.
 //!
 //! Start: log, state, Raft, client side, listener. Stop: hand over the lead, end what clients use, close the listener, stop Raft,
-//! flush the state, stop the log's writer.
+//! flush the state, stop the log's writer, wait until the databases are closed.
+
+mod connection;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::TryStreamExt;
+use futures::future::{BoxFuture, join, join_all};
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::task::SpawnBoxed;
@@ -28,6 +31,7 @@ use tokio_util::task::TaskTracker;
 use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 
+use self::connection::Connection;
 use crate::auth::{Authority, BadToken, Guarded, TokenBearer};
 use crate::config::{NodeConfig, ReadMode};
 pub use crate::context::NodeContext;
@@ -61,6 +65,9 @@ const WINDOW_BYTES: u32 = 16 << 20;
 const CONNECTIONS_BESIDE_RAFT_MAX: usize = 64;
 /// How long tasks and calls may take to end at shutdown before they are cut off.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the databases may stay open after the node has stopped. The limit exists because the
+/// caller may keep a handle, for which it would otherwise wait forever.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A lead that nobody took within this time is lost by the shutdown itself.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -104,6 +111,8 @@ pub struct Node {
     servers: [JoinHandle<()>; 2],
     /// Ends the listener; later than `context.cancel`, so that clients are told first.
     close: CancellationToken,
+    /// Ends the connections that remain after `close`.
+    abort: CancellationToken,
 }
 
 fn raft_config(config: &NodeConfig) -> Result<Config, StartError> {
@@ -318,12 +327,14 @@ impl Node {
         }
         raft.run();
 
-        let close = CancellationToken::new();
+        let (close, abort) = (CancellationToken::new(), CancellationToken::new());
         let incoming = accept(listener, context.config.tls.clone(), Protocol::Http2);
         let (first, others) = overflow::split(incoming, CONNECTIONS_BESIDE_RAFT_MAX);
         let overflow = overflow.unwrap_or_else(Handle::current);
         let servers =
             [(Handle::current(), first), (overflow, others)].map(|(runtime, incoming)| {
+                let abort = abort.clone();
+                let incoming = incoming.map_ok(move |io| Connection::new(io, &abort));
                 let serving = Server::builder()
                     .initial_stream_window_size(WINDOW_BYTES)
                     .initial_connection_window_size(WINDOW_BYTES)
@@ -347,6 +358,7 @@ impl Node {
             local_addr,
             servers,
             close,
+            abort,
         })
     }
 
@@ -400,8 +412,22 @@ impl Node {
     }
 
     /// Hands over the lead if somebody can take it, tells clients to go elsewhere, and stops with everything on disk.
+    ///
+    /// It returns when the databases are closed, so that a node can start in the same directory at
+    /// once. Drop your clones of the context, the stores and [`Shown`] first, because they keep the
+    /// databases open. If one is left after 10 seconds, this logs a warning and returns.
     pub fn shutdown(self) -> BoxFuture<'static, Result<(), OpenError>> {
-        Box::pin(self.stop())
+        Box::pin(async move {
+            let node = self.context.node_id;
+            let closed = join(self.context.state.closed(), self.context.log.closed());
+            let stopped = self.stop().await;
+            // openraft does not join its apply and replication tasks, and blocking work outlives
+            // the task that began it. Whichever of them ends last closes the databases.
+            if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
+                tracing::warn!(%node, "the databases are still in use; stopping without closing them");
+            }
+            stopped.inspect(|()| tracing::info!(%node, "stopped"))
+        })
     }
 
     async fn stop(self) -> Result<(), OpenError> {
@@ -417,6 +443,7 @@ impl Node {
         if timeout(STOP_TIMEOUT, join_all(&mut servers)).await.is_err() {
             tracing::warn!("calls are still in progress; aborting them");
             servers.iter().for_each(JoinHandle::abort);
+            self.abort.cancel();
         }
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "raft did not stop cleanly");
@@ -428,9 +455,7 @@ impl Node {
             .flatten()
             .map_err(OpenError::io("flush the state"))?;
         let stopped = context.log.stop().await;
-        stopped.map_err(OpenError::io("stop the log"))?;
-        tracing::info!(node = %context.node_id, "stopped");
-        Ok(())
+        stopped.map_err(OpenError::io("stop the log"))
     }
 
     /// The voter that is furthest, if this node leads.

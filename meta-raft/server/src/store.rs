@@ -124,6 +124,12 @@ impl OpenError {
     }
 }
 
+/// Waits for the databases that each hold a token of `databases`.
+async fn all_closed(databases: tokio_util::task::TaskTracker) {
+    databases.close();
+    databases.wait().await;
+}
+
 /// RocksDB's error as openraft wants it.
 pub(crate) fn io_error(error: rocksdb::Error) -> std::io::Error {
     std::io::Error::other(error)

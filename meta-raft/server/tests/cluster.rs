@@ -1,6 +1,7 @@
 //! Three nodes in one process: elections, restarts, snapshots, identity, digests.
 
 mod joining;
+mod shutdown;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -20,7 +20,19 @@ const NODES_TOKEN: &str = "test token";
 type Admin = AdminClient<InterceptedService<Channel, TokenBearer>>;
 
 /// Blocks the apply task once, until the sender of the second channel is dropped.
-struct Stall(Mutex<Option<(oneshot::Sender<()>, mpsc::Receiver<()>)>>);
+pub struct Stall(Mutex<Option<(oneshot::Sender<()>, mpsc::Receiver<()>)>>);
+
+impl Stall {
+    /// Also returns what reports the stall, and what ends it by being dropped.
+    pub fn new() -> (Self, oneshot::Receiver<()>, mpsc::Sender<()>) {
+        let ((stalled, is_stalled), (resume, resumed)) = (oneshot::channel(), mpsc::channel());
+        (
+            Self(Mutex::new(Some((stalled, resumed)))),
+            is_stalled,
+            resume,
+        )
+    }
+}
 
 impl ApplyObserver for Stall {
     fn applied(&self, _: &[AppliedItem<'_>]) {}
@@ -78,8 +90,7 @@ impl Lagging {
         let created = leader.put_object(put).await.unwrap().into_inner();
         let node = &cluster.nodes[&(id % 3 + 1)];
         node.context().reads.linearizable().await.unwrap();
-        let ((stalled, is_stalled), (resume, resumed)) = (oneshot::channel(), mpsc::channel());
-        let stall = Stall(Mutex::new(Some((stalled, resumed))));
+        let (stall, is_stalled, resume) = Stall::new();
         node.context().observers.register(Arc::new(stall));
         cluster.volume("stall").await;
         is_stalled.await.unwrap();

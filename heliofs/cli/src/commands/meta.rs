@@ -286,6 +286,7 @@ async fn serve(
         Some(listen) => {
             let (shown, asked) = (node.shown().clone(), node.shown().clone());
             let health = HealthMetrics::start(node.context(), token.clone());
+            let verifier = verifier.clone();
             let exposed = Exposed {
                 metrics: Box::new(move || {
                     let parts = [shown.text(), health.text()]
@@ -301,6 +302,8 @@ async fn serve(
         }
         None => None,
     };
+    // This handle would keep the databases open at shutdown.
+    drop(verifier);
     if init {
         form(&node).await?;
     }

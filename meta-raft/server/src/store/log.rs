@@ -18,12 +18,14 @@ use rocksdb::{
     Options, ReadOptions, WriteBatch, WriteOptions,
 };
 use tokio::sync::oneshot;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::identity::{FORMAT, Identity, sync_directory};
 use super::log_sizes::LogSizes;
 use super::seal::Seal;
 use super::writer::{self, Job, put_entry};
-use super::{OpenError, io_error, tuning};
+use super::{OpenError, all_closed, io_error, tuning};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote, batch_bytes};
 use crate::raft::wire::{entry_from_wire, log_id_from_wire, vote_from_wire, vote_to_wire};
 
@@ -157,6 +159,8 @@ pub(super) struct Shared {
     pub seal: Seal,
     /// A purge has been written since the last [`LogStore::reclaim`].
     pub has_purged: AtomicBool,
+    /// Declared after `db`, so that it is dropped once the database is closed.
+    open: TaskTrackerToken,
 }
 
 struct Inner {
@@ -309,6 +313,7 @@ impl LogStore {
             tail: Mutex::new(tail),
             seal: seal.clone(),
             has_purged: AtomicBool::new(true),
+            open: TaskTracker::new().token(),
         });
         let (jobs, receiver) = std::sync::mpsc::channel();
         let written = shared.clone();
@@ -534,6 +539,11 @@ impl LogStore {
             put_entry(&mut batch, seal, entry, &mut Vec::new());
         }
         db.write_opt(batch, &synced()).map_err(io_error)
+    }
+
+    /// Completes when all clones and reads are gone, and the database is closed.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + use<> {
+        all_closed(self.inner.shared.open.task_tracker().clone())
     }
 
     /// Writes what waits and ends the writer; later writes fail.

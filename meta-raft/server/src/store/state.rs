@@ -20,6 +20,8 @@ use rocksdb::{
     Options, WriteBatch, WriteOptions,
 };
 use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::deletion_queue::QueueStart;
 use super::digests::Digest;
@@ -33,7 +35,7 @@ use super::objects::{self, Objects};
 use super::pins::Pins;
 use super::seal::Seal;
 use super::view::{LiveView, SnapshotView};
-use super::{OpenError, bounded, io_error, tuning};
+use super::{OpenError, all_closed, bounded, io_error, tuning};
 use crate::config::CacheSizes;
 use crate::levels;
 use crate::raft::types::{LogId, StoredMembership};
@@ -54,15 +56,18 @@ pub(super) struct Generation {
     pub emptied: Mutex<Emptied>,
     /// Where the records lie.
     pub halves: Halves,
+    /// Declared after `db`, so that it is dropped once the database is closed.
+    _open: TaskTrackerToken,
 }
 
 impl Generation {
-    fn new(db: DB, number: u64) -> Result<Self, OpenError> {
+    fn new(db: DB, number: u64, databases: &TaskTracker) -> Result<Self, OpenError> {
         let mut generation = Self {
             db,
             number,
             emptied: Mutex::default(),
             halves: Halves::default(),
+            _open: databases.token(),
         };
         let mut upper = BTreeSet::new();
         for item in generation.local_range(local::uppers()) {
@@ -231,6 +236,8 @@ struct Inner {
     sizes: CacheSizes,
     seal: Seal,
     live: ArcSwap<Generation>,
+    /// Counts the open generations, which readers may keep after they have been replaced.
+    databases: TaskTracker,
     memory: Mutex<Memory>,
     /// Index after the last flush's entry, so that 0 means nothing.
     flushed: AtomicU64,
@@ -337,7 +344,8 @@ impl State {
                 .and_then(|()| directory.switch(number))
                 .map_err(OpenError::io("create the state"))?;
         }
-        let generation = Generation::new(db, number)?;
+        let databases = TaskTracker::new();
+        let generation = Generation::new(db, number, &databases)?;
         let memory = load(&generation, seal)?;
         let flushed = memory.applied.map_or(0, |applied| applied.index + 1);
         let lacking = memory.lacks_any();
@@ -350,6 +358,7 @@ impl State {
                 sizes: sizes.clone(),
                 seal: seal.clone(),
                 live: ArcSwap::from_pointee(generation),
+                databases,
                 memory: Mutex::new(memory),
                 flushed: AtomicU64::new(flushed),
                 checkpoints: AtomicU64::new(0),
@@ -363,6 +372,11 @@ impl State {
         Ok(state)
     }
 
+    /// Completes when all clones, views and pins are gone, and their databases are closed.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + use<> {
+        all_closed(self.inner.databases.clone())
+    }
+
     pub(super) fn seal(&self) -> &Seal {
         &self.inner.seal
     }
@@ -374,7 +388,7 @@ impl State {
     /// An empty database like this state's, for records of it.
     pub(super) fn create_beside(&self, path: &Path) -> Result<Generation, OpenError> {
         let db = open_db(path, &self.inner.sizes, &self.inner.cache, true)?;
-        Generation::new(db, 0)
+        Generation::new(db, 0, &self.inner.databases)
     }
 
     /// Such a database to read from, also when its files are removed meanwhile.
@@ -384,7 +398,7 @@ impl State {
         let families = families(&self.inner.sizes, &self.inner.cache);
         let db = DB::open_cf_descriptors_read_only(&whole, path, families, false)
             .map_err(OpenError::state)?;
-        Generation::new(db, 0)
+        Generation::new(db, 0, &self.inner.databases)
     }
 
     /// Whether `data_dir` has a state.
@@ -710,7 +724,7 @@ impl State {
         options.set_max_open_files(16);
         let db = DB::open_cf_for_read_only(&options, &path, FAMILIES, false)
             .map_err(OpenError::state)?;
-        let checkpoint = Generation::new(db, 0)?;
+        let checkpoint = Generation::new(db, 0, &self.inner.databases)?;
         let (applied, membership) = load_applied(&checkpoint)?;
         let flushed = applied.map_or(0, |applied| applied.index + 1);
         self.inner.flushed.fetch_max(flushed, Ordering::AcqRel);
@@ -748,7 +762,7 @@ impl State {
         // Before it is opened: RocksDB then removes files that are of no use any more, and syncs by itself what it writes.
         sync_tree(path).map_err(OpenError::io("sync the received state"))?;
         let db = open_db(path, &self.inner.sizes, &self.inner.cache, false)?;
-        let generation = Generation::new(db, number)?;
+        let generation = Generation::new(db, number, &self.inner.databases)?;
         let memory = load(&generation, self.seal())?;
         sync_directory(path)
             .and_then(|()| directory.switch(number))
