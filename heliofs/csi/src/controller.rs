@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use heliofs_admin::volume::format::is_name;
+use heliofs_sdk::internal::VolumePath;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
@@ -124,8 +125,11 @@ fn new_id(name: &str, parameters: &BTreeMap<String, String>) -> Outcome<VolumeId
     let directory = parameters
         .get("directory")
         .map_or("kubernetes", String::as_str);
-    let names = directory.split('/').filter(|it| !it.is_empty());
-    let path: Vec<String> = names.map(str::to_owned).collect();
+    let Ok(directory) = VolumePath::parse(directory) else {
+        return invalid("the parameter `directory` must not contain `..`".to_owned());
+    };
+    let names = directory.names().map(String::from_utf8_lossy);
+    let path: Vec<String> = names.map(String::from).collect();
     // Names that start with a dot include the trash and the snapshots.
     if !path
         .iter()

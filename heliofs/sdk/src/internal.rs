@@ -15,6 +15,7 @@ pub mod readdress;
 pub mod regions;
 mod target;
 pub mod units;
+mod volume_path;
 pub mod whole_file;
 
 pub use self::buckets::{BucketAccess, credential_pair};
@@ -25,6 +26,7 @@ pub use self::key::KeySource;
 pub use self::target::{
     BUILD, Connected, Target, cluster_options, host_name, locate, meta_store_at, token_for_each,
 };
+pub use self::volume_path::VolumePath;
 pub use crate::config::{CONNECTIONS, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES};
 pub use crate::error::While;
 pub use crate::file::deferring::{close_deferring, open_deferring};

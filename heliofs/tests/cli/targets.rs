@@ -4,6 +4,7 @@ mod every_command;
 mod names;
 mod namespaces;
 mod paths;
+mod spellings;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -168,7 +168,7 @@ fn a_token_shows_its_directory_and_mounts_keep_to_theirs() {
     create("/plain").failure(1, "/plain was not created for a token");
     create("/none/ann").failure(1, "/none");
     create("/").failure(2, "leave --directory out");
-    create("/ann/../plain").failure(2, "without `..`");
+    create("/ann/../plain").failure(2, "must not contain `..`");
 
     let mount = Mount::with_token(&cluster, VOLUME, &ann, &[]);
     fs::write(mount.join("kept"), "kept").unwrap();

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use heliofs_proto::ids::VolumeId;
 use heliofs_sdk::Result;
+use heliofs_sdk::internal::VolumePath;
 use serde::Serialize;
 
 use self::watcher::Watcher;
@@ -62,13 +63,15 @@ pub struct Event {
 ///
 /// # Errors
 ///
-/// Fails if the backup cannot be read, or without the key of an encrypted volume.
+/// Fails if `path` contains `..`, if the backup cannot be read, or without the key of an encrypted
+/// volume.
 pub async fn history(
     origin: &Origin,
     path: &Path,
     options: &ReadOptions,
     progress: &dyn Progress,
 ) -> Result<Vec<Event>> {
+    let path = VolumePath::parse(path)?;
     let found = Found::locate(origin, options).await?;
     let key = found.key(options)?;
     catch_up(origin, &found, &At::Latest).await?;
@@ -79,7 +82,7 @@ pub async fn history(
     for part in parts {
         let reader = part.reader(key.clone(), &workspace);
         for window in reader.contents.windows() {
-            let watcher = Watcher::new(VolumeId(found.volume.id), path);
+            let watcher = Watcher::new(VolumeId(found.volume.id), &path);
             let watched = reader.observe(&window, watcher).await.map_err(failure)?;
             events.extend(watched.into_events().map(|mut event| {
                 event.restore_at = event.restore_at.filter(|at| *at >= window.first.time);

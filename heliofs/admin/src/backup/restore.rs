@@ -4,7 +4,7 @@ mod copier;
 
 use std::path::{Path, PathBuf};
 
-use heliofs_sdk::internal::Target;
+use heliofs_sdk::internal::{Target, VolumePath};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -39,7 +39,8 @@ pub struct Restored {
 ///
 /// # Errors
 ///
-/// Fails unless the process runs as root, if the destination exists, and as [`Past::open`] does.
+/// Fails unless the process runs as root, if a path contains `..`, if the destination exists, and
+/// as [`Past::open`] does.
 pub async fn restore(
     target: &Target,
     path: &Path,
@@ -55,14 +56,16 @@ pub async fn restore(
             .with_kind(ErrorKind::PermissionDenied)
             .hint("copy your own files from `heliofs mount --at`"));
     }
+    let path = &VolumePath::parse(path)?;
+    let to = to.map(VolumePath::parse).transpose()?;
     let volume = lookup::find(&target.cluster, &target.volume).await?;
     lookup::not_a_mirror(&volume)?;
     guard::writer(&target.cluster, &volume).await?;
-    let destination = to.unwrap_or(path);
+    let destination = to.as_ref().unwrap_or(path);
     let session = target.session(false).await?;
     let restored = async {
-        if paths::walk(&session, destination).await?.is_some() {
-            return Err(Error::new(format!("/{} exists", destination.display()))
+        if paths::find(&session, destination).await?.is_some() {
+            return Err(Error::new(format!("{destination} exists"))
                 .with_kind(ErrorKind::AlreadyExists)
                 .hint("nothing is ever overwritten: restore it under another name with --to"));
         }
@@ -73,10 +76,10 @@ pub async fn restore(
             let segment_bytes = volume.storage.as_ref().map_or(0, |it| it.segment_bytes);
             let copier = Copier::open(&past.target, target, segment_bytes, options).await?;
             let cloner = Cloner::new(&session, Kind::Restore(&copier), progress);
-            let copied = copy(&cloner, &copier, path, to, past.time).await;
+            let copied = copy(&cloner, &copier, path, to.as_ref(), past.time).await;
             copier.close().await;
             copied.map(|cloned| Restored {
-                path: Path::new("/").join(destination),
+                path: destination.absolute(),
                 time: past.time,
                 entries: cloned.entries,
                 bytes: cloned.bytes,
@@ -106,13 +109,13 @@ pub(crate) async fn until_cancelled<T>(
 async fn copy(
     cloner: &Cloner<'_>,
     copier: &Copier,
-    path: &Path,
-    to: Option<&Path>,
+    path: &VolumePath,
+    to: Option<&VolumePath>,
     time: i64,
 ) -> Result<Cloned> {
-    if paths::walk(&copier.source, path).await?.is_none() {
-        let (path, time) = (path.display(), show_local(time));
-        return Err(Error::new(format!("/{path} did not exist at {time}"))
+    if paths::find(&copier.source, path).await?.is_none() {
+        let time = show_local(time);
+        return Err(Error::new(format!("{path} did not exist at {time}"))
             .with_kind(ErrorKind::NotFound)
             .hint("`heliofs backup history` shows when it did"));
     }
@@ -122,7 +125,7 @@ async fn copy(
     };
     copied.map_err(|error| match error.kind() {
         ErrorKind::QuotaExceeded | ErrorKind::StorageFull => error
-            .context(format_args!("restore /{}", to.unwrap_or(path).display()))
+            .context(format_args!("restore {}", to.unwrap_or(path)))
             .hint("the copy needs space of its own: raise the limit, or choose another place with --to"),
         _ => error,
     })

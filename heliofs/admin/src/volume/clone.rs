@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use self::cloner::{Cloner, Kind};
 use crate::progress::Progress;
+use crate::volume::paths;
 
 /// What [`clone`] copied.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -72,7 +73,9 @@ pub async fn clone_in(
     to: &Path,
     progress: &dyn Progress,
 ) -> Result<Cloned> {
+    let from = paths::resolve(session, from).await?;
+    let to = paths::resolve(session, to).await?;
     Cloner::new(session, Kind::Clone, progress)
-        .run(from, to)
+        .run(&from, &to)
         .await
 }

@@ -11,7 +11,7 @@ use meta_client::Session;
 use serde::Serialize;
 
 use super::holders::Holder;
-use super::paths::{Place, walk};
+use super::paths::{self, Place};
 
 /// Inodes whose paths are asked for at once.
 const ASKED: usize = 32;
@@ -46,13 +46,13 @@ async fn find(session: &Session, target: &Target, places: &[Place]) -> Result<Ve
     let mut found: Vec<OpenFile> = Vec::new();
     let mut directories = Vec::new();
     for place in places {
+        let path = paths::resolve(session, &place.inside).await?;
         // Whoever holds back what is done there tells of it first.
-        let attr = walk(session, &place.inside)
+        let attr = paths::find(session, &path)
             .await?
             .ok_or_else(|| Error::no_file(&place.shown))?;
-        let inside = place.inside.to_string_lossy();
         if attr.kind() == FileKind::Directory {
-            directories.push(inside.into_owned());
+            directories.push(path.relative().to_string_lossy().into_owned());
             continue;
         }
         let asked = target
@@ -61,7 +61,7 @@ async fn find(session: &Session, target: &Target, places: &[Place]) -> Result<Ve
         let holders = Holder::all(asked.await?);
         found.extend(holders.map(|(ino, holder)| OpenFile {
             inode: ino,
-            path: Some(format!("/{inside}")),
+            path: Some(path.to_string()),
             holder,
         }));
     }

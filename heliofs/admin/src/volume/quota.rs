@@ -8,7 +8,7 @@ use heliofs_proto::v1::{
     self, FileKind, FsError, ListQuotas, Quota, QuotaKind, QuotaRemove, QuotaSet, command::Op,
     maintain::Ask, maintained::Answer,
 };
-use heliofs_sdk::internal::Target;
+use heliofs_sdk::internal::{Target, VolumePath};
 use heliofs_sdk::{Error, Result};
 use meta_client::{ClientError, Session};
 use meta_core::limits::QUOTA_DEPTH_MAX;
@@ -36,7 +36,11 @@ pub enum Subject {
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Directory(path) => write!(f, "/{}", path.trim_matches('/')),
+            Self::Directory(path) => match VolumePath::parse(path) {
+                Ok(path) => path.fmt(f),
+                // Only the volume can tell where `..` leads.
+                Err(_) => Path::new("/").join(path).display().fmt(f),
+            },
             Self::User(uid) => write!(f, "user {uid}"),
             Self::Group(gid) => write!(f, "group {gid}"),
             Self::RemovedDirectory(ino) => write!(f, "removed directory {ino}"),
@@ -239,26 +243,27 @@ struct Named {
 }
 
 async fn named(session: &Session, subject: &Subject) -> Result<Named> {
-    let shown = subject.to_string();
+    let mut shown = subject.to_string();
     let (kind, id) = match subject {
         Subject::User(uid) => (QuotaKind::User, u64::from(*uid)),
         Subject::Group(gid) => (QuotaKind::Group, u64::from(*gid)),
         Subject::RemovedDirectory(ino) => (QuotaKind::Directory, *ino),
-        Subject::Directory(path) => (
-            QuotaKind::Directory,
-            directory(session, path, &shown).await?,
-        ),
+        Subject::Directory(path) => {
+            let path = paths::resolve(session, Path::new(path)).await?;
+            shown = path.to_string();
+            (QuotaKind::Directory, directory(session, &path).await?)
+        }
     };
     Ok(Named { kind, id, shown })
 }
 
 /// The inode of a directory that can have a quota.
-async fn directory(session: &Session, path: &str, shown: &str) -> Result<u64> {
-    let attr = paths::walk(session, Path::new(path.trim_matches('/')))
+async fn directory(session: &Session, path: &VolumePath) -> Result<u64> {
+    let attr = paths::find(session, path)
         .await?
-        .ok_or_else(|| Error::no_file(shown))?;
+        .ok_or_else(|| Error::no_file(path))?;
     if attr.kind() != FileKind::Directory {
-        return Err(Error::new(format!("{shown} is not a directory")));
+        return Err(Error::new(format!("{path} is not a directory")));
     }
     if attr.ino == Ino::ROOT.0 {
         return Err(

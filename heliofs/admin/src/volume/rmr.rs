@@ -1,8 +1,5 @@
 //! Removes whole trees. They disappear at once, and the cluster frees them in the background.
 
-use std::path::Path;
-
-use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FsError, RemoveTree, command::Op};
 use heliofs_sdk::internal::Target;
@@ -44,8 +41,13 @@ pub async fn remove_trees(target: &Target, places: &[Place]) -> Result<Removed> 
 
 /// As the caller's own user: the server trusts whoever has the token, so the check is ours.
 async fn remove(session: &Session, place: &Place) -> Result<()> {
-    let inside = Path::new(&place.inside);
-    let (Some(parent), Some(name)) = (inside.parent(), inside.file_name()) else {
+    // Like `rm`, because nobody who means the directory above writes it this way.
+    if place.inside.ends_with("..") {
+        return Err(Error::usage(format!("{} ends in `..`", place.shown))
+            .hint("write the name of the directory that you want to remove"));
+    }
+    let path = paths::resolve(session, &place.inside).await?;
+    let Some((parent, name)) = path.split_last() else {
         return Err(
             Error::usage(format!("{} is the root of the volume", place.shown))
                 .hint("remove its contents, or remove the whole volume with `heliofs destroy`"),
@@ -58,13 +60,13 @@ async fn remove(session: &Session, place: &Place) -> Result<()> {
         .with_kind(ErrorKind::PermissionDenied)
         .hint("use rm -r"));
     }
-    let found = paths::walk(session, parent).await?;
+    let found = paths::find(session, &parent).await?;
     let Some(found) = found else {
         return Err(not_found(place));
     };
     let op = Op::RemoveTree(RemoveTree {
         parent: Ino(found.ino).0,
-        name: Bytes::copy_from_slice(name.as_encoded_bytes()),
+        name,
     });
     let caller = v1::Caller {
         uid: 0,

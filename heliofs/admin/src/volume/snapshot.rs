@@ -5,12 +5,12 @@
 pub(super) mod access;
 pub(super) mod layout;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, Attr, FileKind, FsError, command::Op};
-use heliofs_sdk::internal::Target;
+use heliofs_sdk::internal::{Target, VolumePath};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 use meta_core::limits::CORE_LEVEL_QUOTAS;
@@ -139,12 +139,13 @@ async fn make(
             "once all metadata nodes and mirrors run this release, run `heliofs config META-URL --core-level 2`",
         ));
     }
-    if inside.starts_with(DIRECTORY) {
+    let inside = paths::resolve(session, inside).await?;
+    if inside.relative().starts_with(DIRECTORY) {
         return Err(Error::usage("cannot take a snapshot of a snapshot")
             .hint("`heliofs clone` makes a writable copy of a snapshot"));
     }
-    let shown = format!("/{}", inside.display());
-    let source = paths::walk(session, inside)
+    let shown = inside.to_string();
+    let source = paths::find(session, &inside)
         .await?
         .ok_or_else(|| Error::no_file(&shown))?;
     if source.kind() != FileKind::Directory {
@@ -154,9 +155,8 @@ async fn make(
     }
     directory(session).await?;
     let cloner = Cloner::new(session, Kind::Snapshot { source: shown }, progress);
-    cloner
-        .run(inside, &PathBuf::from(DIRECTORY).join(name))
-        .await
+    let to = VolumePath::parse(DIRECTORY)?.join(name)?;
+    cloner.run(&inside, &to).await
 }
 
 /// Makes `/.snapshots` unless it exists.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use fuse_client::Fs;
+use heliofs_admin::volume::paths;
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::UpdateVolumeRequest;
 use heliofs_proxy::door::{self, Line, Observer};
@@ -169,7 +170,11 @@ async fn serve(options: Options, json: bool) -> Outcome {
         nix::unistd::geteuid().as_raw(),
         nix::unistd::getegid().as_raw(),
     );
-    let shares: BTreeMap<String, String> = options.share.into_iter().collect();
+    let mut shares = BTreeMap::new();
+    for (bucket, path) in options.share {
+        let path = paths::resolve(&session, path.as_ref()).await?;
+        shares.insert(bucket, path.to_string());
+    }
     let owner = options.owner.unwrap_or(user);
     let objects = Objects::new(Arc::clone(&fs), shares, owner, options.max_transfers);
     let objects = Arc::new(objects.with_memory(transfer_memory));

@@ -9,7 +9,7 @@ use heliofs_proto::task::spawn_boxed;
 
 use crate::locate::connect::{Access, Target};
 use crate::locate::passphrase::PassphraseSource;
-use crate::locate::paths::{in_mount, in_mounts, in_volume, root_before_paths};
+use crate::locate::paths::{in_mount, in_mounts, root_before_paths};
 use crate::locate::resolve::{Intent, Name};
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
@@ -116,7 +116,6 @@ async fn from_backup(options: &Options, at: &str, json: bool) -> Outcome {
                 .hint("write a path in a mount, or META-URL /PATH"));
         }
     };
-    let (path, to) = (in_volume(&path)?, to.as_deref().map(in_volume).transpose()?);
     let read = ReadOptions {
         key: Some(volume_key(&options.passphrase)),
         ..ReadOptions::default()

@@ -2,7 +2,7 @@
 
 mod translate;
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 pub(crate) use heliofs_admin::volume::paths::Place;
 
@@ -183,16 +183,4 @@ fn translate(resolved: &Resolved, locals: &[Local]) -> Outcome<(Target, Vec<Plac
     let places: Outcome<Vec<Place>> = places.collect();
     wait(session.detach());
     Ok((target, places?))
-}
-
-/// A path relative to the volume's root, without redundant slashes and dots.
-pub(crate) fn in_volume(path: &Path) -> Outcome<PathBuf> {
-    if path.components().any(|it| it == Component::ParentDir) {
-        return Err(Failure::usage(format!("{} contains `..`", path.display()))
-            .hint("write the path from the volume's root"));
-    }
-    let names = path
-        .components()
-        .filter(|it| matches!(it, Component::Normal(_)));
-    Ok(names.collect())
 }

@@ -1,9 +1,12 @@
 //! The list of volumes, and the page of one with its usage, quotas, snapshots and backup.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use futures::FutureExt;
 use heliofs_proto::v1::{self, InspectRequest, InspectResponse, QuotaKind, TokenKind};
+use heliofs_sdk::internal::VolumePath;
 
 use super::charts::Charts;
 use super::overview::loss_cell;
@@ -111,11 +114,11 @@ pub(crate) async fn one(
     path: &[u8],
 ) -> Result<Page, Denial> {
     let (region, volume) = all.find(cluster, name).ok_or(Denial::NotFound)?;
-    let names = path.split(|byte| *byte == b'/').filter(|it| !it.is_empty());
-    let names: Vec<&[u8]> = names.collect();
-    if path.len() > PATH_BYTES_MAX || names.iter().any(|it| matches!(*it, b"." | b"..")) {
+    if path.len() > PATH_BYTES_MAX {
         return Err(Denial::NotFound);
     }
+    let path = VolumePath::parse(OsStr::from_bytes(path)).map_err(|_| Denial::NotFound)?;
+    let names: Vec<&[u8]> = path.names().collect();
     let reads_files = region.may_be(&[TokenKind::Admin, TokenKind::Volume]);
     if !reads_files && !names.is_empty() {
         return Err(Denial::OutOfScope(

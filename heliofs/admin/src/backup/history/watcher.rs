@@ -1,12 +1,12 @@
 //! Follows one path through a replay.
 
 use std::collections::HashMap;
-use std::path::Path;
 
 use bytes::Bytes;
 use heliofs_backup::Observer;
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1::{self, FileKind, change, command::Op};
+use heliofs_sdk::internal::VolumePath;
 use meta_core::keys::{self, Tag};
 use meta_core::records::{InodeRecord, NameRecord, Record};
 use meta_core::{Applied, Corruption, View};
@@ -29,11 +29,10 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn new(volume: VolumeId, path: &Path) -> Self {
-        let names = path.iter().map(|name| name.as_encoded_bytes());
+    pub(super) fn new(volume: VolumeId, path: &VolumePath) -> Self {
         Self {
             volume,
-            names: names.map(Bytes::copy_from_slice).collect(),
+            names: path.names().map(Bytes::copy_from_slice).collect(),
             keys: Vec::new(),
             found: None,
             is_touched: false,

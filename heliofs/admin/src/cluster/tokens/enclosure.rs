@@ -1,10 +1,9 @@
 //! The directory that a token opens alone.
 
-use std::path::{Component, Path};
+use std::path::Path;
 
-use bytes::Bytes;
 use heliofs_proto::v1::{self, FileKind, command::Op};
-use heliofs_sdk::internal::Target;
+use heliofs_sdk::internal::{Target, VolumePath};
 use heliofs_sdk::{Error, Result};
 use meta_client::Session;
 use meta_core::limits::CORE_LEVEL_ENCLOSURES;
@@ -13,30 +12,19 @@ use crate::volume::paths;
 
 /// The inode of a directory of the volume, which is made as an enclosure if nothing is there, and its path as it is kept.
 pub(super) async fn find_or_make(target: &Target, path: &Path) -> Result<(u64, String)> {
-    let mut names = Vec::new();
-    for part in path.components() {
-        match part {
-            Component::RootDir | Component::CurDir => {}
-            Component::Normal(name) => names.push(name),
-            Component::ParentDir | Component::Prefix(_) => {
-                return Err(Error::usage("--directory takes a path without `..`"));
-            }
-        }
-    }
-    let Some(name) = names.pop() else {
+    let path = VolumePath::parse(path)?;
+    let session = target.session(false).await?;
+    let found = find_or_make_in(&session, &path).await;
+    session.detach().await;
+    Ok((found?, path.to_string()))
+}
+
+async fn find_or_make_in(session: &Session, path: &VolumePath) -> Result<u64> {
+    let Some((above, name)) = path.split_last() else {
         return Err(Error::usage(
             "the root is the whole volume: leave --directory out",
         ));
     };
-    let above = names.iter().collect::<std::path::PathBuf>();
-    let session = target.session(false).await?;
-    let found = find_or_make_in(&session, &above, name).await;
-    session.detach().await;
-    let shown = format!("/{}", above.join(name).display());
-    Ok((found?, shown))
-}
-
-async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr) -> Result<u64> {
     let level = session.welcome().settings.unwrap_or_default().core_level;
     if level < CORE_LEVEL_ENCLOSURES {
         return Err(
@@ -45,25 +33,23 @@ async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr
             )),
         );
     }
-    if let Some(found) = paths::walk(session, &above.join(name)).await? {
+    if let Some(found) = paths::find(session, path).await? {
         // Whether it is an enclosure is checked with the token.
         return Ok(found.ino);
     }
     if session.welcome().mirror {
-        let path = above.join(name);
         return Err(
-            Error::new(format!("the mirror has no directory /{}", path.display())).hint(
+            Error::new(format!("the mirror has no directory {path}")).hint(
                 "create the token at the source first, and wait until the mirror has caught up",
             ),
         );
     }
-    let shown = format!("/{}", above.display());
-    let parent = paths::walk(session, above)
+    let parent = paths::find(session, &above)
         .await?
-        .ok_or_else(|| Error::no_file(&shown).hint("create the parent directory first"))?;
+        .ok_or_else(|| Error::no_file(&above).hint("create the parent directory first"))?;
     let create = Op::Create(v1::Create {
         parent: parent.ino,
-        name: Bytes::copy_from_slice(name.as_encoded_bytes()),
+        name,
         kind: FileKind::Directory as i32,
         mode: 0o755,
         exclusive: true,

@@ -1,6 +1,5 @@
 //! [`Cloner`]: copies a tree within a volume by sharing its data, or from a backup by copying it.
 
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +7,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::names::CLONE_PREFIX;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, FsError};
-use heliofs_sdk::internal::units;
+use heliofs_sdk::internal::{VolumePath, units};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 
@@ -52,7 +51,7 @@ impl Kind<'_> {
 /// What is copied.
 #[derive(Clone, Copy)]
 enum Original<'a> {
-    Path(&'a Path),
+    Path(&'a VolumePath),
     Inode(u64),
 }
 
@@ -79,28 +78,27 @@ impl<'a> Cloner<'a> {
     }
 
     /// Copies what is at `from` as `to`. Both are paths inside the volume.
-    pub(crate) async fn run(&self, from: &Path, to: &Path) -> Result<Cloned> {
+    pub(crate) async fn run(&self, from: &VolumePath, to: &VolumePath) -> Result<Cloned> {
         let (session, bar) = (self.target.session, self.stage());
         // What was closed anywhere is whole in the copy.
         if !matches!(self.target.kind, Kind::Restore(_)) {
             unstored::store_below(session, from, |what| bar.waiting(&what)).await?;
-            if paths::walk(session, from).await?.is_none() {
-                return Err(missing(from));
+            if paths::find(session, from).await?.is_none() {
+                return Err(Error::no_file(from));
             }
         }
-        let (Some(parent), Some(name)) = (to.parent(), to.file_name()) else {
+        let Some((parent, name)) = to.split_last() else {
             return Err(Error::usage("the root of the volume cannot be the target"));
         };
-        let parent = paths::walk(session, parent)
+        let parent = paths::find(session, &parent)
             .await?
-            .ok_or_else(|| missing(parent))?;
-        let name = Bytes::copy_from_slice(name.as_encoded_bytes());
+            .ok_or_else(|| Error::no_file(&parent))?;
         let exists = || {
-            Error::new(format!("/{} exists already", to.display()))
+            Error::new(format!("{to} exists already"))
                 .with_kind(ErrorKind::AlreadyExists)
                 .hint("choose another name, or remove the existing one")
         };
-        if paths::walk(session, to).await?.is_some() {
+        if paths::find(session, to).await?.is_some() {
             return Err(exists());
         }
         let copied = self.copy(Original::Path(from), parent.ino, &name, bar);
@@ -109,16 +107,25 @@ impl<'a> Cloner<'a> {
 
     /// As [`Cloner::run`] to the same path, after creating the missing directories above it as
     /// `past` has them.
-    pub(crate) async fn run_with_parents(&self, past: &Session, path: &Path) -> Result<Cloned> {
-        let (above, source) = (path.parent().unwrap_or(path), Source::live(past));
-        let originals = source.walk(above).await?;
-        let existing = Source::live(self.target.session).walk(above).await?;
+    pub(crate) async fn run_with_parents(
+        &self,
+        past: &Session,
+        path: &VolumePath,
+    ) -> Result<Cloned> {
+        let (above, _) = path.split_last().unwrap_or_default();
+        let source = Source::live(past);
+        let originals = source.walk(&above).await?;
+        let existing = Source::live(self.target.session).walk(&above).await?;
         let mut parent = existing.last().map_or(Ino::ROOT.0, |attr| attr.ino);
-        let missing = originals.iter().skip(1).zip(above).skip(existing.len() - 1);
+        let missing = originals
+            .iter()
+            .skip(1)
+            .zip(above.names())
+            .skip(existing.len() - 1);
         let mut created = Vec::new();
         let copied = async {
             for (original, name) in missing {
-                let name = Bytes::copy_from_slice(name.as_encoded_bytes());
+                let name = Bytes::copy_from_slice(name);
                 let made = self.target.create(original, parent, &name, Bytes::new());
                 parent = made.await?.ino;
                 created.push((original, parent));
@@ -225,8 +232,8 @@ impl<'a> Cloner<'a> {
                 )
             }
             Original::Path(path) => {
-                let (walked, depth) = (source.walk(path).await?, path.components().count());
-                let attr = *walked.get(depth).ok_or_else(|| missing(path))?;
+                let (walked, depth) = (source.walk(path).await?, path.depth());
+                let attr = *walked.get(depth).ok_or_else(|| Error::no_file(path))?;
                 // The root protects a snapshot as it protects the source.
                 (attr, walked.get(1..depth).unwrap_or_default().to_vec())
             }
@@ -292,10 +299,6 @@ fn is_full(error: &Error) -> bool {
         error.kind(),
         ErrorKind::QuotaExceeded | ErrorKind::StorageFull
     )
-}
-
-fn missing(path: &Path) -> Error {
-    Error::no_file(format_args!("/{}", path.display()))
 }
 
 /// For a copy that was made without a view.

@@ -1,6 +1,5 @@
 //! Where a copy reads its originals: in a view that the leader has pinned, or as they are now.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use heliofs_proto::v1::maintained::Answer;
 use heliofs_proto::v1::read_view::Read;
 use heliofs_proto::v1::viewed::Body;
 use heliofs_proto::v1::{self, Attr, FsError};
+use heliofs_sdk::internal::VolumePath;
 use meta_client::{ClientError, Session};
 
 /// Entries and extents in one response.
@@ -122,8 +122,8 @@ impl<'a> Source<'a> {
     }
 
     /// The root, and each component of `path` up to the first that is missing.
-    pub(super) async fn walk(&self, path: &Path) -> Result<Vec<Attr>> {
-        let path = Bytes::copy_from_slice(path.as_os_str().as_encoded_bytes());
+    pub(super) async fn walk(&self, path: &VolumePath) -> Result<Vec<Attr>> {
+        let path = path.to_bytes();
         let reply = read!(self, Read::Walk(v1::Walk { path }), Walk, {
             let (attrs, _) = self.session.walk(path).await?;
             v1::WalkReply { attrs }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use heliofs_sdk::internal::VolumePath;
 use heliofs_sdk::{Error, Result};
 
 use super::trash::Removal;
@@ -24,15 +25,13 @@ impl Choice {
     ///
     /// # Errors
     ///
-    /// Fails for a word of any other form.
+    /// Fails for a word of any other form, and for a path that contains `..`.
     pub fn parse(words: &[String]) -> Result<Self> {
         let mut choice = Self::default();
         for word in words {
             if word.starts_with('/') {
-                let parts = word.split('/').filter(|part| !part.is_empty());
-                choice
-                    .paths
-                    .push(parts.map(|part| format!("/{part}")).collect());
+                let path = VolumePath::parse(word)?.to_string();
+                choice.paths.push(path.trim_end_matches('/').to_owned());
             } else if word.split_once('/').is_some_and(|(hour, _)| is_hour(hour)) {
                 choice.removals.push(word.clone());
             } else if word.contains('/') {

@@ -1,13 +1,13 @@
 //! Paths inside a volume, and the inodes that they lead to.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
-use bytes::Bytes;
-use heliofs_proto::v1::Attr;
-use heliofs_sdk::Result;
+use heliofs_proto::v1::{Attr, FileKind};
+use heliofs_sdk::internal::VolumePath;
+use heliofs_sdk::{Error, Result};
 use meta_client::Session;
 
-/// A path inside a volume.
+/// A path inside a volume. Symbolic links in it are not followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// How results and errors name it, such as the path in a mount that a user typed.
@@ -26,10 +26,42 @@ impl Place {
     }
 }
 
-/// The attributes of the inode at a path relative to the volume's root, or `None` if there is none.
+/// The attributes of the inode at a path from the volume's root, or `None` if there is none.
+/// Symbolic links are not followed, so nothing exists below one, not even `..`.
 pub async fn walk(session: &Session, inside: &Path) -> Result<Option<Attr>> {
-    let path = Bytes::copy_from_slice(inside.as_os_str().as_encoded_bytes());
-    let components = inside.components().count();
-    let (attrs, _) = session.walk(path).await?;
-    Ok(attrs.into_iter().nth(components))
+    match try_resolve(session, inside).await? {
+        Some(path) => find(session, &path).await,
+        None => Ok(None),
+    }
+}
+
+/// The attributes of the inode at `path`, or `None` if there is none.
+pub(crate) async fn find(session: &Session, path: &VolumePath) -> Result<Option<Attr>> {
+    let (attrs, _) = session.walk(path.to_bytes()).await?;
+    Ok(attrs.into_iter().nth(path.depth()))
+}
+
+/// As [`VolumePath::parse`], but also accepts `..` after a directory. The result need not exist.
+#[doc(hidden)]
+pub async fn resolve(session: &Session, typed: &Path) -> Result<VolumePath> {
+    let resolved = try_resolve(session, typed).await?;
+    resolved.ok_or_else(|| Error::no_file(Path::new("/").join(typed).display()))
+}
+
+/// Returns `None` if `..` follows anything but a directory. After a symbolic link, dropping the name
+/// would lead to another directory than the same path does in a mount.
+async fn try_resolve(session: &Session, typed: &Path) -> Result<Option<VolumePath>> {
+    let mut path = VolumePath::default();
+    for component in typed.components() {
+        if component != Component::ParentDir {
+            path = path.join(component)?;
+        } else if let Some((parent, _)) = path.split_last() {
+            let found = find(session, &path).await?;
+            if found.is_none_or(|it| it.kind() != FileKind::Directory) {
+                return Ok(None);
+            }
+            path = parent;
+        }
+    }
+    Ok(Some(path))
 }

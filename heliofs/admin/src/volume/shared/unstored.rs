@@ -1,10 +1,9 @@
 //! What programs have written and closed, and mounts hold back. Commands that copy from a volume, or give it away, get it in first.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
+use heliofs_sdk::internal::VolumePath;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 
@@ -49,12 +48,11 @@ pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result
 /// Like [`store_all`], but only for the mounts that may hold something back below `path`.
 pub(crate) async fn store_below(
     session: &Session,
-    path: &Path,
+    path: &VolumePath,
     say: impl Fn(String) + Sync,
 ) -> Result<()> {
-    let path = Bytes::copy_from_slice(path.as_os_str().as_encoded_bytes());
     let walk = async {
-        let (attrs, _) = session.walk(path).await?;
+        let (attrs, _) = session.walk(path.to_bytes()).await?;
         Ok::<_, Error>(attrs.last().map_or(0, |attr| attr.ino))
     };
     let say = &say;

@@ -4,11 +4,12 @@ use clap::Args;
 use heliofs_admin::backup::history::{self, Change, Event};
 use heliofs_admin::backup::time::{show_exact, show_local};
 use heliofs_admin::backup::{Origin, ReadOptions, list, verify};
+use heliofs_sdk::internal::VolumePath;
 
 use crate::locate::backups::{BucketFlags, is_cluster, origin, read_options};
 use crate::locate::connect::Access;
 use crate::locate::passphrase::PassphraseSource;
-use crate::locate::paths::{in_mount, in_volume, root_before_paths};
+use crate::locate::paths::{in_mount, root_before_paths};
 use crate::locate::resolve::{Intent, Name};
 use crate::show::failure::Outcome;
 use crate::show::output;
@@ -121,25 +122,24 @@ pub(super) async fn history(mut options: HistoryOptions, json: bool) -> Outcome 
     let (path, (origin, read)) = match &options.words[..] {
         [] => {
             let (target, path) = in_mount(&secrets.access, &typed, Intent::Manage)?;
-            (path, of_cluster(target))
+            (VolumePath::parse(path)?, of_cluster(target))
         }
         [place] if is_cluster(place, None)? => {
-            let (path, name) = (in_volume(typed.as_ref())?, Name::of_volume(place)?);
+            let (path, name) = (VolumePath::parse(&typed)?, Name::of_volume(place)?);
             (path, of_cluster(root_before_paths(&secrets.access, name)?))
         }
         [place, name @ ..] => (
-            in_volume(typed.as_ref())?,
+            VolumePath::parse(&typed)?,
             secrets.origin(place, name.first().map(String::as_str))?,
         ),
     };
-    let events = history::history(&origin, &path, &read, &Bars { json }).await?;
+    let events = history::history(&origin, path.relative(), &read, &Bars { json }).await?;
     if json {
         return print_result(&events);
     }
     if events.is_empty() {
         return output::line(format_args!(
-            "/{} was not created, removed or renamed within the backup's retention period",
-            path.display()
+            "{path} was not created, removed or renamed within the backup's retention period"
         ));
     }
     let mut table = output::table(["time", "change", "user", "process", "client"]);
@@ -157,7 +157,7 @@ pub(super) async fn history(mut options: HistoryOptions, json: bool) -> Outcome 
     if let [place] = &options.words[..]
         && matches!(Name::of_volume(place)?, Name::Path(_))
     {
-        typed = format!("{}/{}", place.trim_end_matches('/'), path.display());
+        typed = format!("{}{path}", place.trim_end_matches('/'));
         options.words.clear();
     }
     let is_there = events

@@ -191,7 +191,7 @@ impl<'a> Translator<'a> {
                 .root;
         }
         let Some(path) = path else { return Ok(None) };
-        let Some(found) = walk(self.session, path.trim_start_matches('/').as_ref()).await? else {
+        let Some(found) = walk(self.session, path.as_ref()).await? else {
             return Ok(None);
         };
         let ino = self.real(found.ino);

@@ -1,13 +1,15 @@
 //! Parses the values of mount options. An error says what is wrong, but not with which option.
 
 use std::net::SocketAddr;
-use std::path::{Component, Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use heliofs_cache::MemberName;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
 
-use crate::internal::{CONNECTIONS, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES, units};
+use crate::internal::{
+    CONNECTIONS, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES, VolumePath, units,
+};
 use crate::{AtimePolicy, MirrorRead, Proxies};
 
 pub(super) fn boolean(text: &str) -> Result<bool, String> {
@@ -63,11 +65,8 @@ pub(super) fn subdir(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() {
         return Err("the path is empty; / is the whole volume".to_owned());
     }
-    let path = Path::new("/").join(text);
-    if path.components().any(|it| it == Component::ParentDir) {
-        return Err("the path must not contain `..`".to_owned());
-    }
-    Ok(path.components().collect())
+    let path = VolumePath::parse(text).map_err(|error| error.message().to_owned())?;
+    Ok(path.absolute())
 }
 
 pub(super) fn connections(text: &str) -> Result<usize, String> {
