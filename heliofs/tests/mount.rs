@@ -43,3 +43,4 @@ mod trash;
 mod vanishing;
 mod write_leases;
 mod writeback;
+mod writers;

@@ -153,7 +153,12 @@ impl Unflushed {
 
     pub(crate) fn progress(&self) -> Progress {
         let is_closed = self.deferral.is_held_back() || self.last_write.has_seen_close;
-        Progress::of(self.staged.has_records(), is_closed, self.updater)
+        Progress::of(
+            self.staged.has_records(),
+            is_closed,
+            self.updater,
+            self.writer,
+        )
     }
 
     /// Whether the cluster has no space for the data, none of which a `close` or an `fsync` has

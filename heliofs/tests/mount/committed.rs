@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, umount2};
+use nix::sys::signal::{Signal, kill};
 
 use super::vanishing::{PATIENCE, without_expiry};
 use crate::support::{Cluster, Mount, Outage, Process, noise, wait_for};
@@ -80,7 +81,7 @@ fn only_an_option_changes_the_mode_of_a_running_mount() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_retry_does_not_overwrite_what_another_host_has_closed_since() {
+fn a_retry_does_not_overwrite_what_another_host_has_closed_while_it_was_away() {
     let cluster = without_expiry(1);
     let (mount, other) = (
         Mount::of(&cluster, "vol", &["--io-timeout", "1s"]),
@@ -91,7 +92,9 @@ fn a_retry_does_not_overwrite_what_another_host_has_closed_since() {
     mount
         .process
         .wait_for_line("a closed file is not stored yet");
+    kill(mount.worker(), Signal::SIGSTOP).unwrap();
     fs::write(other.join("out"), "second run").unwrap();
+    kill(mount.worker(), Signal::SIGCONT).unwrap();
     outage.end();
     mount
         .process

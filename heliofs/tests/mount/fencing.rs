@@ -31,7 +31,7 @@ fn evict(cluster: &Cluster, session: &str) {
         .success();
 }
 
-fn lose_session(cluster: &Cluster, mount: &Mount) {
+pub(super) fn lose_session(cluster: &Cluster, mount: &Mount) {
     evict(cluster, &session_of(cluster, mount));
     mount.process.wait_for_line("resumed with a new session");
 }
@@ -60,7 +60,7 @@ fn assert_fails(result: io::Result<()>) {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_lost_write_lock_stops_every_writer_and_later_opens_continue() {
+fn a_lost_write_lock_stops_every_writer_of_its_user_and_later_opens_continue() {
     let cluster = without_expiry(1);
     let mount = Mount::of(&cluster, "vol", LAZY);
     let [lock, mut clean] = ["lock", "clean"].map(|it| append(&mount, it, b""));
@@ -121,7 +121,7 @@ fn as_user<T>(uid: u32, call: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Root loses a write lock, while another user's database has written a page that it has not synced.
+/// Root loses a write lock, while another user's programs have written data that they have not synced.
 fn assert_keeps_the_pages_of_a_bystander(lose: fn(&Cluster, &Mount)) {
     let cluster = without_expiry(1);
     let mount = Mount::of(&cluster, "vol", &[LAZY, &["-o", "allow_other"]].concat());
@@ -132,9 +132,10 @@ fn assert_keeps_the_pages_of_a_bystander(lose: fn(&Cluster, &Mount)) {
     // Who opens the file, who writes to it, and what it has afterwards.
     let files = [
         ("table", OFlag::O_RDWR, NOBODY, NOBODY, "new"),
-        ("output", OFlag::O_WRONLY, NOBODY, NOBODY, "old"),
+        ("output", OFlag::O_WRONLY, NOBODY, NOBODY, "new"),
         ("of-the-locker", OFlag::O_RDWR, 0, 0, "old"),
         ("of-a-daemon", OFlag::O_RDWR, 0, NOBODY, "old"),
+        ("passed-to-the-locker", OFlag::O_RDWR, NOBODY, 0, "old"),
     ];
     let written = files.map(|(name, flags, opener, writer, _)| {
         fs::write(mount.join(name), "old").unwrap();
@@ -145,8 +146,12 @@ fn assert_keeps_the_pages_of_a_bystander(lose: fn(&Cluster, &Mount)) {
     });
     lose(&cluster, &mount);
 
-    for mut file in &written {
-        assert_fails(file.write_all(b"late"));
+    for (mut file, (.., content)) in written.iter().zip(files) {
+        if content == "new" {
+            file.sync_all().unwrap();
+        } else {
+            assert_fails(file.write_all(b"late"));
+        }
     }
     let table = as_user(NOBODY, || open("table", OFlag::O_RDWR));
     assert_eq!(io::read_to_string(&table).unwrap(), "new");

@@ -7,9 +7,13 @@ use crate::cause::Overtaken;
 /// How far a program has got with a file's uncommitted data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Progress {
-    /// Its writer may still have had the file open when the session ended. This user has opened all
-    /// the descriptors that wrote it, unless there were several or the user is unknown.
-    Written(Option<u32>),
+    /// Its writer may still have had the file open when the session ended.
+    Written {
+        /// Who has opened the descriptors that wrote it. `None`: several users, or an unknown one.
+        opener: Option<u32>,
+        /// Who has made the last `write`. A daemon may open its files before it changes its user.
+        writer: Option<u32>,
+    },
     /// Its `close` began before the session ended, whatever the call returned.
     Closed,
     /// Some of it is in the staging directory, so an `fsync` may have acknowledged it.
@@ -17,11 +21,16 @@ pub(crate) enum Progress {
 }
 
 impl Progress {
-    pub(crate) fn of(is_staged: bool, is_closed: bool, user: Option<u32>) -> Self {
+    pub(crate) fn of(
+        is_staged: bool,
+        is_closed: bool,
+        opener: Option<u32>,
+        writer: Option<u32>,
+    ) -> Self {
         match (is_staged, is_closed) {
             (true, _) => Self::Staged,
             (false, true) => Self::Closed,
-            (false, false) => Self::Written(user),
+            (false, false) => Self::Written { opener, writer },
         }
     }
 }
@@ -54,7 +63,9 @@ impl Fence {
         let is_stopped = match progress {
             Progress::Staged => false,
             Progress::Closed => self.locked.contains(&ino),
-            Progress::Written(user) => self.stops(ino, true, user),
+            Progress::Written { opener, writer } => {
+                self.stops(ino, true, opener) || self.stops(ino, true, writer.or(opener))
+            }
         };
         if is_stopped {
             return Err(Overtaken::Unlocked);
@@ -69,13 +80,21 @@ mod tests {
 
     #[test]
     fn writes_stay_only_in_an_unlocked_file_of_a_user_who_surely_had_no_write_lock() {
-        let stays = |users: &[Option<u32>], ino, writer| {
+        let stays = |users: &[Option<u32>], ino, opener| {
             let fence = Fence {
                 locked: HashSet::from([7]),
                 users: users.iter().copied().collect(),
             };
-            let stays = fence.check(ino, Progress::Written(writer)).is_ok();
-            assert_eq!(stays, !fence.stops(ino, true, writer));
+            let stays = fence
+                .check(
+                    ino,
+                    Progress::Written {
+                        opener,
+                        writer: None,
+                    },
+                )
+                .is_ok();
+            assert_eq!(stays, !fence.stops(ino, true, opener));
             stays
         };
         assert!(stays(&[Some(0)], 8, Some(99)));

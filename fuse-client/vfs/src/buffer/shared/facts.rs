@@ -102,6 +102,6 @@ impl Facts {
 
     pub(crate) fn progress(self) -> Progress {
         let is_closed = self.is_held_back || self.has_seen_close;
-        Progress::of(self.is_staged, is_closed, self.updater)
+        Progress::of(self.is_staged, is_closed, self.updater, self.writer)
     }
 }

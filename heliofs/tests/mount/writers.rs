@@ -1,0 +1,412 @@
+//! What other hosts get of a file whose writer has not committed everything yet.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::process::Command;
+
+use nix::errno::Errno;
+
+use super::vanishing::{PATIENCE, without_expiry};
+use crate::support::{Cluster, Mount, Outage, noise, wait_for};
+
+/// No flush happens by itself, and one that nobody waits for comes too late.
+const SLOW: &[&str] = &["-o", "flush-age=60s,upload-limit=1M"];
+
+/// Python's `mmap` would keep a descriptor of its own.
+const PRELUDE: &str = "
+import ctypes, errno, fcntl, os, signal, subprocess, sys, threading
+here, there = sys.argv[1:]
+os.chdir(here)
+libc, SIZE = ctypes.CDLL(None), 256 << 10
+libc.mmap.restype = ctypes.POINTER(ctypes.c_char)
+def mapped(fd):
+    return libc.mmap(None, ctypes.c_size_t(SIZE), 3, 1, fd, ctypes.c_long(0))
+def write_mapped(name):
+    fd = os.open(name, os.O_RDWR | os.O_CREAT)
+    os.ftruncate(fd, SIZE)
+    pages = mapped(fd)
+    os.close(fd)
+    ctypes.memset(pages, ord('x'), SIZE)
+def read(path):
+    with open(path, 'rb') as file:
+        return file.read()
+def fails(number, call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        return error.errno == number
+";
+
+fn run(script: &str, here: &Mount, there: &Mount) {
+    let mut python = Command::new("python3");
+    python.args(["-c", &format!("{PRELUDE}{script}")]);
+    python.arg(&here.path).arg(&there.path);
+    assert!(python.status().unwrap().success());
+}
+
+fn on_two_hosts(script: &str) {
+    let cluster = without_expiry(1);
+    let there = cluster.mount("vol");
+    run(script, &Mount::of(&cluster, "vol", SLOW), &there);
+}
+
+/// Every way in which a reader could do without the leader, and every way of becoming a writer.
+const OPENS: &str = "
+def check(name, data):
+    assert read(f'{there}/{name}') == data, name
+new = os.open('new', os.O_WRONLY | os.O_CREAT)
+os.write(new, b'first')
+check('new', b'first')
+os.write(new, b' second')
+check('new', b'first second')
+os.mkdir('own')
+for name in 'leased', 'shared', 'reopened', 'own/covered':
+    with open(name, 'w') as file:
+        file.write('old')
+covered = os.open('own/covered', os.O_WRONLY)
+os.write(covered, b'new')
+check('own/covered', b'new')
+reader, earlier = os.open(f'{there}/shared', os.O_RDONLY), os.open('reopened', os.O_RDONLY)
+for name in 'leased', 'shared', 'reopened':
+    check(name, b'old')
+    os.write(os.open(name, os.O_WRONLY), b'new')
+    check(name, b'new')
+write_mapped('mapped')
+check('mapped', b'x' * SIZE)
+";
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_open_gets_what_another_host_has_written() {
+    on_two_hosts(OPENS);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_open_gets_what_a_deferring_host_has_written_without_a_delegation() {
+    let cluster = without_expiry(1);
+    let here = Mount::deferred(&cluster, "vol", SLOW);
+    run(OPENS, &here, &cluster.mount("vol"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_writer_is_still_asked_after_a_new_leader_a_new_worker_and_a_new_session() {
+    let mut cluster = without_expiry(1);
+    let (here, there) = (Mount::of(&cluster, "vol", SLOW), cluster.mount("vol"));
+    let (mut file, mut written) = (File::create(here.join("log")).unwrap(), Vec::new());
+    let mut check = |line: &str| {
+        file.write_all(line.as_bytes()).unwrap();
+        written.extend(line.as_bytes());
+        assert_eq!(fs::read(there.join("log")).unwrap(), written, "{line}");
+    };
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    fs::create_dir(here.join("in contact")).unwrap();
+    check("leader");
+    super::handoff::upgrade(&here, &[]);
+    check("upgrade");
+    here.crash_worker();
+    check("crash");
+    super::fencing::lose_session(&cluster, &here);
+    check("session");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_standby_of_a_killed_service_finds_its_writes() {
+    on_two_hosts(
+        "
+for how in 'lockf', 'flock':
+    subprocess.run(['sh', '-c', f'touch {how}.lock; head -c {SIZE} /dev/zero >{how}'], check=True)
+    primary = subprocess.Popen([sys.executable, '-c', f'''
+import fcntl, os
+lock = os.open('{how}.lock', os.O_RDWR)
+fcntl.{how}(lock, fcntl.LOCK_EX)
+os.write(os.open('{how}', os.O_RDWR), b'1' * {SIZE})
+input('written')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert primary.stdout.read(7) == b'written'
+    primary.kill()
+    with open(f'{there}/{how}.lock', 'r+') as lock:
+        getattr(fcntl, how)(lock, fcntl.LOCK_EX)
+        with open(f'{there}/{how}', 'r+b', 0) as data:
+            assert data.read(1) == b'1', how
+            os.pwrite(data.fileno(), b'2', 0)
+    primary.wait()
+    assert read(how)[:2] == b'21', how
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_output_of_a_killed_job_has_its_size_and_can_be_replaced() {
+    on_two_hosts(
+        "
+job = subprocess.Popen([sys.executable, '-c', f'''
+import os
+os.write(os.open('out', os.O_WRONLY | os.O_CREAT), b'x' * {4 * SIZE})
+input('written')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+assert job.stdout.read(7) == b'written'
+job.terminate()
+job.wait()
+assert os.stat(f'{there}/out').st_size == 4 * SIZE
+with open(f'{there}/out', 'w') as again:
+    again.write('result')
+assert read('out') == b'result'
+os.fsync(os.open('.', os.O_RDONLY))
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn other_hosts_wait_for_data_whose_close_has_failed() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", &["--io-timeout", "1s"]);
+    let other = cluster.mount("vol");
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let mut file = File::create(mount.join("out")).unwrap();
+    file.write_all(&noise(300_000, 1)).unwrap();
+    assert_eq!(nix::unistd::close(file), Err(Errno::EIO));
+    assert_eq!(fs::metadata(other.join("out")).unwrap().len(), 300_000);
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| fs::read(other.join("out")).unwrap());
+        wait_for("the reader's open", PATIENCE, || {
+            (reader.is_finished() || opens(&cluster) == 2).then_some(())
+        });
+        outage.end();
+        assert!(reader.join().unwrap() == noise(300_000, 1));
+    });
+}
+
+fn opens(cluster: &Cluster) -> u64 {
+    let status = cluster.status();
+    let mounts = status["mounts"].as_array().unwrap().iter();
+    mounts.map(|it| it["opens"].as_u64().unwrap()).sum()
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_failed_background_flush_fails_nobody() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", &["-o", "io-timeout=1s,flush-age=100ms"]);
+    let other = cluster.mount("vol");
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let [mut large, mut small] = ["large", "small"].map(|it| File::create(mount.join(it)).unwrap());
+    large.write_all(&noise(300_000, 1)).unwrap();
+    mount.process.wait_for_line("cannot flush a file");
+    large.write_all(b"more").unwrap();
+    assert_eq!(fs::read(mount.join("large")).unwrap().len(), 300_004);
+
+    small.write_all(&noise(20_000, 2)).unwrap();
+    wait_for("an inline commit", PATIENCE, || {
+        (fs::metadata(other.join("small")).unwrap().len() == 20_000).then_some(())
+    });
+    outage.end();
+    large.sync_all().unwrap();
+    assert_eq!(fs::read(other.join("large")).unwrap().len(), 300_004);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn synchronous_writes_survive_the_mount_however_the_file_was_opened() {
+    let cluster = without_expiry(1);
+    let mut mount = Mount::of(&cluster, "vol", SLOW);
+    let mut logs = Vec::new();
+    for sync in [libc::O_SYNC, libc::O_DSYNC] {
+        for ways in 0..8 {
+            let (name, [reads, appends, exists]) =
+                (format!("{sync}-{ways}"), [1, 2, 4].map(|it| ways & it != 0));
+            if exists {
+                fs::write(mount.join(&name), "").unwrap();
+            }
+            let mut options = File::options();
+            options.read(reads).write(true).append(appends).create(true);
+            let mut log = options.custom_flags(sync).open(mount.join(&name)).unwrap();
+            log.write_all(b"record").unwrap();
+            logs.push((name, log));
+        }
+    }
+    mount.process.kill();
+    let reader = cluster.mount("vol");
+    for (name, _) in &logs {
+        assert_eq!(fs::metadata(reader.join(name)).unwrap().size(), 6, "{name}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_later_change_of_attributes_wins() {
+    on_two_hosts(
+        "
+def check(name, buffered, later, holds):
+    fd = os.open(name, os.O_WRONLY | os.O_CREAT, 0o600)
+    former = os.fstat(fd)
+    buffered(fd)
+    later(f'{there}/{name}', former)
+    os.close(fd)
+    assert holds(os.stat(f'{there}/{name}'), former), name
+def set_times(path, former):
+    os.utime(path, ns=(former.st_atime_ns, former.st_mtime_ns))
+check('mode', lambda fd: os.fchmod(fd, 0o644), lambda path, _: os.chmod(path, 0o600),
+      lambda now, _: now.st_mode & 0o777 == 0o600)
+check('owner', lambda fd: os.fchown(fd, 7, 8), lambda path, _: os.chown(path, 0, -1),
+      lambda now, _: (now.st_uid, now.st_gid) == (0, 8))
+check('times', lambda fd: os.utime(fd, (1, 2)), set_times,
+      lambda now, former: (now.st_atime, now.st_mtime) == (former.st_atime, former.st_mtime))
+check('written', lambda fd: os.write(fd, b'x'), lambda path, _: os.utime(path, (1, 2)),
+      lambda now, _: (now.st_size, now.st_mtime) == (1, 2))
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn two_writers_that_set_attributes_and_open_at_once_do_not_wait_for_each_other() {
+    on_two_hosts(
+        "
+open('shared', 'w').close()
+def work(path, offset, done):
+    fd = os.open(path, os.O_RDWR)
+    for _ in range(50):
+        os.pwrite(fd, b'x', offset)
+        os.utime(fd, (1, 2))
+        os.pwrite(fd, b'y', offset)
+        os.fchmod(fd, 0o644)
+        os.close(os.open(path, os.O_RDONLY))
+    os.close(fd)
+    done.append(path)
+done = []
+hosts = [threading.Thread(target=work, args=(f'{it}/shared', n, done)) for n, it in enumerate(sys.argv[1:])]
+[host.start() for host in hosts]
+[host.join() for host in hosts]
+assert len(done) == 2 and read('shared') == b'yy'
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn fsync_shows_what_another_host_has_synced() {
+    on_two_hosts(
+        "
+HALF, barrier, stale = 5000, threading.Barrier(2), []
+open('shared', 'w').close()
+def rank(number, directory):
+    fd, count = os.open(f'{directory}/shared', os.O_RDWR), 0
+    for step in range(1, 201):
+        if step == 100:
+            fcntl.lockf(fd, fcntl.LOCK_EX, 1, number * HALF)
+        os.pwrite(fd, bytes([step]) * HALF, number * HALF)
+        os.fsync(fd)
+        barrier.wait(60)
+        os.fsync(fd)
+        count += os.pread(fd, 2 * HALF, 0) != bytes([step]) * 2 * HALF
+        barrier.wait(60)
+    stale.append(count)
+ranks = [threading.Thread(target=rank, args=it) for it in enumerate(sys.argv[1:])]
+[it.start() for it in ranks]
+[it.join() for it in ranks]
+assert stale == [0, 0], stale
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_file_that_may_be_mapped_has_no_holes() {
+    on_two_hosts(
+        "
+write_mapped('new')
+with open('sparse', 'w') as file:
+    file.truncate(SIZE)
+assert os.stat('sparse').st_blocks == 0
+ctypes.memset(mapped(os.open('sparse', os.O_RDWR)), ord('x'), SIZE)
+for name in 'sparse', 'new':
+    assert os.stat(name).st_blocks * 512 == SIZE, name
+    fd = os.open(name, os.O_RDONLY)
+    assert [os.lseek(fd, 5, it) for it in (os.SEEK_DATA, os.SEEK_HOLE)] == [5, SIZE], name
+    assert fails(errno.ENXIO, os.lseek, fd, SIZE, os.SEEK_DATA)
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_snapshot_has_the_mapped_pages_of_a_closed_file() {
+    let cluster = without_expiry(1);
+    let (here, there) = (Mount::of(&cluster, "vol", SLOW), cluster.mount("vol"));
+    let script = format!(
+        "
+os.mkdir('job')
+os.listdir(f'{{there}}/job')
+write_mapped('job/out')
+subprocess.run([{:?}, 'snapshot', 'create', f'{{there}}/job', '--name', 'now'], check=True)
+assert read(f'{{there}}/.snapshots/now/out') == b'x' * SIZE
+",
+        crate::HELIOFS
+    );
+    run(&script, &here, &there);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_unlock_writes_mapped_pages_back_without_breaking_its_own_lease() {
+    on_two_hosts(
+        "
+broken = []
+signal.signal(signal.SIGIO, lambda *_: broken.append(True))
+fd = os.open('document', os.O_RDWR | os.O_CREAT)
+os.ftruncate(fd, SIZE)
+fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+fcntl.lockf(fd, fcntl.LOCK_EX)
+ctypes.memset(mapped(fd), ord('x'), SIZE)
+fcntl.lockf(fd, fcntl.LOCK_UN)
+assert not broken and fcntl.fcntl(fd, fcntl.F_GETLEASE) == fcntl.F_WRLCK
+assert os.stat(f'{there}/document').st_blocks * 512 == SIZE
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn fallocate_fails_if_the_holes_cannot_fit_and_rejected_pages_fail_opens() {
+    let cluster = without_expiry(1);
+    let (here, there) = (cluster.mount("vol"), cluster.mount("vol"));
+    fs::create_dir(here.join("q")).unwrap();
+    let path = here.join("q");
+    cluster
+        .run(&["quota", "set", path.to_str().unwrap(), "--capacity", "200K"])
+        .success();
+    let script = "
+K = 1 << 10
+fd = os.open('q/file', os.O_RDWR | os.O_CREAT)
+assert fails(errno.EDQUOT, os.posix_fallocate, fd, 0, SIZE) and os.fstat(fd).st_size == 0
+os.posix_fallocate(fd, 0, 150 * K)
+os.write(fd, b'x' * 150 * K)
+os.posix_fallocate(fd, 0, 180 * K)
+assert fails(errno.EDQUOT, os.posix_fallocate, fd, 0, SIZE)
+os.ftruncate(fd, 0)
+os.posix_fallocate(fd, 0, 180 * K)
+
+write_mapped('q/mapped')
+assert fails(errno.EDQUOT, read, f'{there}/q/mapped')
+with open(f'{there}/q/mapped', 'w') as again:
+    again.write('fits')
+";
+    run(script, &here, &there);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn fallocate_fails_if_the_volume_is_too_small() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &["--capacity", "2M"]);
+    let mount = cluster.mount("vol");
+    let file = File::create(mount.join("file")).unwrap();
+    let allocate = |bytes| nix::fcntl::posix_fallocate(&file, 0, bytes);
+    assert_eq!(allocate(3 << 20), Err(Errno::ENOSPC));
+    assert_eq!(allocate(1 << 20), Ok(()));
+}
