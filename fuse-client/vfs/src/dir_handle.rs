@@ -36,6 +36,8 @@ pub(crate) struct Listing {
     pub(crate) before: u64,
     /// Nothing follows the buffer.
     pub(crate) end: bool,
+    /// Entries from this cookie on were added after the listing began, and are left out.
+    pub(crate) first_new: Option<u64>,
     pub(crate) page_entries: u32,
     /// A listing from the start without gaps: what [`crate::meta_cache::MetaCache::listing`] gave.
     pub(crate) whole: Option<(Generation, u64)>,
@@ -43,6 +45,18 @@ pub(crate) struct Listing {
     pub(crate) answered: Vec<(u64, Bytes)>,
     /// Names that were listed: whoever is moved away and back meanwhile comes again behind all others.
     pub(crate) taken: HashSet<Bytes>,
+}
+
+impl Listing {
+    /// Drops the new entries of `page`, so that a reader who keeps adding some comes to an end.
+    pub(crate) fn leave_out_new(&mut self, page: &mut v1::DirPage) {
+        self.first_new = self.first_new.or(page.next_cookie);
+        if let Some(first_new) = self.first_new {
+            let old = page.entries.partition_point(|it| it.cookie < first_new);
+            page.end |= old < page.entries.len();
+            page.entries.truncate(old);
+        }
+    }
 }
 
 /// What changed since the buffer was filled.

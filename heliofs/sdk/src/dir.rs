@@ -20,7 +20,8 @@ pub(crate) const PAGE_ENTRIES: usize = 1024;
 /// A directory listing in progress, from [`Volume::read_dir`](crate::Volume::read_dir).
 ///
 /// It holds a few thousand entries in memory at most. The entries come in no particular order and
-/// without `.` and `..`. One that is added or removed during the listing may or may not appear.
+/// without `.` and `..`. One that is added or removed during the listing may or may not appear,
+/// but the listing ends however many are added.
 pub struct ReadDir {
     driver: Arc<Driver>,
     path: PathBuf,

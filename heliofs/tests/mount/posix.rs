@@ -461,6 +461,42 @@ fn listings_show_each_name_once_while_names_change() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_listing_leaves_out_the_files_that_its_reader_creates_until_it_is_rewound() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("growing", &[]);
+    // The names need more than one page. Closing a `scandir` rewinds its descriptor.
+    let script = r#"
+import itertools, os, sys
+os.mkdir(sys.argv[1])
+os.chdir(sys.argv[1])
+old, listed = [f"{number}.jpg" for number in range(300)], []
+for name in old:
+    open(name, "x").close()
+directory = os.open(".", os.O_RDONLY)
+with os.scandir(directory) as entries:
+    for entry in itertools.islice(entries, 2 * len(old)):
+        listed.append(entry.name)
+        open(entry.name + ".png", "x").close()
+        os.unlink(entry.name)
+assert listed == old, listed
+assert os.listdir(directory) == [name + ".png" for name in old]
+"#;
+    for mode in ["defaults", "deferred"] {
+        let mount = Mount::of(&cluster, "growing", &["-o", mode]);
+        let mut python = Command::new("python3");
+        let ran = python
+            .args(["-c", script])
+            .arg(mount.join(mode))
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&ran.stderr);
+        assert!(ran.status.success(), "{mode}: {error}");
+        mount.unmount();
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn chmod_takes_away_what_an_acl_has_given() {
     let Lab {
         mount,

@@ -207,3 +207,22 @@ async fn new_files_get_the_configured_owner_and_modes_are_not_enforced() {
     assert_eq!(volume.metadata("file").await.unwrap().mode(), 0o100);
     volume.close().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_ends_although_its_reader_keeps_adding_entries() {
+    let cluster = cluster(&[]);
+    let volume = open(&cluster).await;
+    // They need more than one page.
+    let mut old: Vec<String> = (0..300).map(|number| format!("{number:03}")).collect();
+    try_join_all(old.iter().map(|name| volume.create_dir(name)))
+        .await
+        .unwrap();
+    let mut listing = volume.read_dir("/").await.unwrap();
+    while let Some(entry) = listing.next_entry().await.unwrap() {
+        let name = entry.file_name().to_str().unwrap();
+        let at = old.iter().position(|it| it == name);
+        old.remove(at.unwrap_or_else(|| panic!("{name} is new or came twice")));
+        volume.create_dir(format!("{name}.new")).await.unwrap();
+    }
+    assert_eq!(old, [""; 0]);
+}

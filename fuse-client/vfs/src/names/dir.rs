@@ -84,6 +84,7 @@ impl Names {
                 plus: false,
                 before: 0,
                 end: false,
+                first_new: None,
                 page_entries: PAGE_MIN,
                 whole: None,
                 answered: Vec::new(),
@@ -174,6 +175,7 @@ impl Names {
             let cache = &self.cx.coherence.cache;
             listing.whole = Some((cache.generation(), cache.listing(handle.ino)));
             listing.page_entries = PAGE_MIN;
+            listing.first_new = None;
             listing.taken.clear();
         } else if listing.before != after {
             // Somewhere else.
@@ -215,7 +217,7 @@ impl Names {
         let (ino, entries) = (Ino(handle.ino), listing.page_entries);
         // A leased page that turned out to be outdated would be so again.
         let leased = || may_reuse.then(|| self.leased_page(ino, (from, entries), plus));
-        let (page, at) = match delegated.or_else(|| leased().flatten()) {
+        let (mut page, at) = match delegated.or_else(|| leased().flatten()) {
             Some(leased) => {
                 // Its names may have left the cache, which this would declare complete.
                 listing.whole = None;
@@ -234,6 +236,13 @@ impl Names {
             self.expect_opens(handle.ino, from, &page);
             self.list_ahead(handle.ino, &page);
         }
+        // The cache has all names only at the end of the directory, and the listing may end earlier.
+        if page.end
+            && let Some((generation, began)) = listing.whole.take()
+        {
+            cache.listed(generation, handle.ino, began);
+        }
+        listing.leave_out_new(&mut page);
         handle.changes.lock().names.retain(|_, when| *when > at);
         listing.page_entries = (listing.page_entries * 4).min(PAGE_MAX);
         listing.buffer = page.entries.into();
@@ -242,11 +251,6 @@ impl Names {
         listing.generation = generation;
         listing.plus = plus;
         listing.end = page.end;
-        if page.end
-            && let Some((generation, began)) = listing.whole.take()
-        {
-            cache.listed(generation, handle.ino, began);
-        }
         Ok(())
     }
 

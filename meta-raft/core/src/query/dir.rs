@@ -65,6 +65,7 @@ pub fn read_dir(
         entries: Vec::new(),
         end: true,
         dir: Some(dir.attr(ino)),
+        next_cookie: Some(dir.next_cookie),
         ..v1::DirPage::default()
     };
     if dir.nlink == 0 {

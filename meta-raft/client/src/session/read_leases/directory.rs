@@ -38,6 +38,7 @@ pub(super) struct Directory {
     /// Indexes into `entries`.
     names: HashMap<Bytes, usize>,
     is_complete: bool,
+    next_cookie: Option<u64>,
     entry_bytes: usize,
     missing: HashMap<Bytes, Misses>,
     missing_bytes: usize,
@@ -70,6 +71,7 @@ impl Directory {
             });
         }
         self.is_complete |= page.end;
+        self.next_cookie = page.next_cookie;
     }
 
     pub(super) fn page(&self, after: u64, entries_max: usize) -> Option<v1::DirPage> {
@@ -87,6 +89,7 @@ impl Directory {
             dir: None,
             terms: None,
             covers_attributes: false,
+            next_cookie: self.next_cookie,
         })
     }
 

@@ -25,9 +25,7 @@ fn list(leases: &mut ReadLeases, after: u64, cookies: &[u64], end: bool) {
     let page = v1::DirPage {
         entries: cookies.iter().map(entry).collect(),
         end,
-        dir: None,
-        terms: None,
-        covers_attributes: false,
+        ..Default::default()
     };
     let response = respond(response::Body::DirPage(page));
     leases.granted(&request::Body::ReadDir(ask), &response);
