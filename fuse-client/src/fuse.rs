@@ -255,6 +255,10 @@ impl Filesystem for Adapter {
         let answer = reply::attr(reply, Recipient::Unlocked);
         self.answer_in(Scope::about(ino), asked, answer, move |fs| async move {
             fs.losses().check_size(ino.0, handle.map(|it| it.0))?;
+            // With a handle, the kernel only wants the size for a read or a seek.
+            if handle.is_none() {
+                fs.kernel_side().settle_atime(ino.0).await;
+            }
             fs.refresher().get_attr(ino.0, query).await
         });
     }

@@ -148,6 +148,12 @@ impl KernelSide<'_> {
         Ok(pieces)
     }
 
+    /// Waits until the access time of `ino` reflects the reads that have returned.
+    #[doc(hidden)]
+    pub async fn settle_atime(self, ino: u64) {
+        self.0.kernel.names.atime_updates.settled(ino).await;
+    }
+
     /// Rejects an append that a crashed process may have applied, and every later call on the
     /// handle. If it is part of a larger `write`, the program sees only a short count and repeats it.
     pub fn reject_repeated_append(self, file: &FileHandle) -> Errno {

@@ -177,11 +177,13 @@ impl Fs {
 
     /// Attributes of an inode, with uncommitted data shown.
     pub async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
+        self.names.atime_updates.settled(ino).await;
         self.names.get_attr(ino).await
     }
 
     /// Changes attributes.
     pub async fn set_attr(&self, ino: u64, change: AttrChange, caller: Caller) -> FsResult<Entry> {
+        self.names.atime_updates.settled(ino).await;
         self.names.set_attr(ino, change, caller).await
     }
 
@@ -213,6 +215,11 @@ impl Fs {
 
     /// What `name` in directory `parent` is.
     pub async fn lookup(&self, parent: u64, name: &[u8]) -> FsResult<Looked> {
+        if !self.names.atime_updates.is_empty()
+            && let Looked::Found(found) = Box::pin(self.names.lookup(parent, name)).await?
+        {
+            self.names.atime_updates.settled(found.attr.ino).await;
+        }
         self.names.lookup(parent, name).await
     }
 

@@ -120,6 +120,7 @@ impl Kernel {
         if session.lease_left().is_zero()
             || self.cx.coherence.ledger.has(ino, Flag::Use)
             || self.moves.watches(ino)
+            || self.names.atime_updates.has(ino)
         {
             return Duration::ZERO;
         }

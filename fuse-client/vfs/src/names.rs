@@ -2,9 +2,10 @@
 //!
 //! - [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings; `walk`: lists ahead
 //! - `open_ahead`: requests the read leases of listed files before they are opened
-//! - [`attr`]: getattr, setattr; [`xattr`]: extended attributes and ACLs
+//! - [`attr`]: getattr, setattr; `atime`: access times; [`xattr`]: extended attributes and ACLs
 //! - `publish`: commits data before its name; `sync`: `fsync` of a directory, and `syncfs`
 
+mod atime;
 pub mod attr;
 pub mod dir;
 mod keep;
@@ -32,6 +33,7 @@ pub(crate) struct Names {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) data: Arc<Data>,
     pub(crate) dirs: Handles<DirHandle>,
+    pub(crate) atime_updates: atime::AtimeUpdates,
     walk: Mutex<walk::Walk>,
     open_plan: Mutex<open_ahead::Plan>,
 }
@@ -43,6 +45,7 @@ impl Names {
             outbox: data.outbox.clone(),
             data: data.clone(),
             dirs: Handles::default(),
+            atime_updates: atime::AtimeUpdates::default(),
             walk: Mutex::default(),
             open_plan: Mutex::default(),
         })

@@ -66,9 +66,8 @@ fn relatime_notes_the_first_read_since_a_change_and_leaves_ctime_alone() {
     };
     let (changed, before) = (ctime(&path), atime());
     fs::read(&path).unwrap();
-    let noted = support::wait_for("the access time", Duration::from_secs(10), || {
-        Some(atime()).filter(|now| *now > before)
-    });
+    let noted = atime();
+    assert!(noted > before);
     for _ in 0..20 {
         fs::read(&path).unwrap();
     }
@@ -94,10 +93,36 @@ fn relatime_notes_who_lists_a_directory_and_who_follows_a_symlink() {
         };
         let before = atime();
         read(path);
-        support::wait_for("the access time", Duration::from_secs(10), || {
-            (atime() > before).then_some(())
-        });
+        assert!(atime() > before, "{path:?}");
     }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_access_time_of_a_read_precedes_the_next_stat_or_change_of_times() {
+    let cluster = Cluster::start();
+    cluster.format_file("mail", &[]);
+    let mount = Mount::of(&cluster, "mail", &["--atime", "relatime"]);
+    let old = UNIX_EPOCH + Duration::from_secs(1000);
+    let times = fs::FileTimes::new().set_accessed(old);
+    let paths = Vec::from_iter((0..20).map(|number| mount.join(number.to_string())));
+    let accessed = |path: &Path| fs::metadata(path).unwrap().accessed().unwrap();
+    for path in &paths {
+        fs::write(path, "new mail").unwrap();
+        File::open(path).unwrap().set_times(times).unwrap();
+    }
+    let (read, preserved) = paths.split_at(10);
+    for path in read {
+        fs::read(path).unwrap();
+        assert!(accessed(path) > old);
+    }
+    for path in preserved {
+        // This is what `tar --atime-preserve` does.
+        let file = File::open(path).unwrap();
+        file.read_exact_at(&mut [0], 0).unwrap();
+        file.set_times(times).unwrap();
+    }
+    assert!(preserved.iter().all(|path| accessed(path) == old));
 }
 
 #[test]

@@ -1,12 +1,10 @@
 //! Attributes: getattr and setattr.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
-use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use meta_client::{ClientError, Session};
@@ -18,13 +16,9 @@ use crate::context::Changed;
 use crate::deferred::ahead::Plan;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
-use crate::options::AtimePolicy;
 use crate::types::{Caller, Entry};
 
 pub use crate::types::{AttrChange, SetTime};
-
-/// Relative access times are updated when they are older than this, nanoseconds. Source: relatime in mount(8).
-const RELATIME_NANOS: i64 = 24 * 3600 * 1_000_000_000;
 
 /// What a change of the size or time does to a file whose unflushed data was lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -351,38 +345,5 @@ impl Names {
             self.cx.coherence.tell_attr(ino);
         }
         Ok(())
-    }
-
-    /// A program reads a file, a directory or a symlink: whether the access time follows is the policy's matter. `done`: it was looked
-    /// at since this was opened.
-    pub(crate) fn touch_atime(self: &Arc<Self>, ino: u64, done: &AtomicBool) {
-        if self.cx.options.atime == AtimePolicy::Off
-            || done.swap(true, Ordering::Relaxed)
-            || self.cx.writable().is_err()
-        {
-            return;
-        }
-        let names = self.clone();
-        self.cx.runtime.spawn_boxed(async move {
-            let is_due = |Entry { attr, .. }| {
-                attr.atime <= attr.mtime.max(attr.ctime)
-                    || names.cx.clock.now().saturating_sub(attr.atime) > RELATIME_NANOS
-            };
-            if names.cx.options.atime == AtimePolicy::Relative
-                && !names.get_attr(ino).await.is_ok_and(is_due)
-            {
-                return;
-            }
-            let change = AttrChange {
-                atime: Some(SetTime::Now),
-                keep_ctime: true,
-                ..AttrChange::default()
-            };
-            // The kernel asks for it anew within a second. Told to forget the file now, it would not take the length that it may be
-            // asking for.
-            if let Err(error) = names.set_attr(ino, change, Caller::default()).await {
-                tracing::debug!(ino, %error, "cannot update the access time");
-            }
-        });
     }
 }
