@@ -22,6 +22,7 @@
 //! **Paths.** A rename or unlink on another host returns only after the kernel has stopped using the
 //! name. `dentries` records what the kernel has, and `revoke` takes it away.
 
+mod bind_mounts;
 mod dentries;
 mod followed;
 mod pins;

@@ -4,7 +4,9 @@
 //! - `turn`: waits for a place in the queue of [`crate::deferred`]
 //! - `send`: sends deferred operations, in one session after the other; `holding`: asks for directories where that pays
 //! - `inodes`: reserves inodes for deferred creates
+//! - `freeing`: repeats a command that lacks the space of removed files
 
+mod freeing;
 mod holding;
 mod inodes;
 mod send;
@@ -265,7 +267,11 @@ impl Outbox {
             cancel::check()?;
         }
         let begun = Instant::now();
-        let answer = self.cx.session().mutate(caller.into(), op).await;
+        let (session, retry) = (self.cx.session(), self.prepare_retry(&op, 0));
+        let mut answer = session.mutate(caller.into(), op).await;
+        if let Some(op) = self.free_for_retry(retry, &answer).await {
+            answer = session.mutate(caller.into(), op).await;
+        }
         if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
             && let Some(inode) = own_content.and_then(|ino| self.cx.coherence.inodes.get(ino))
         {
@@ -273,6 +279,25 @@ impl Outbox {
         }
         let asked = (generation, begun);
         Ok(self.replied(asked, answer?, own_content.is_some()).await)
+    }
+
+    /// Like [`Self::mutate`] for a create that also opens its file, in `session` or else in the one
+    /// that is current when its turn has come.
+    pub(crate) async fn create_open(
+        &self,
+        session: Option<&Session>,
+        caller: Caller,
+        create: v1::Create,
+    ) -> FsResult<Changed> {
+        let _turn = self.admit(&Op::Create(create.clone())).await?;
+        let asked = (self.cx.generation(), Instant::now());
+        let session = session.cloned().unwrap_or_else(|| self.cx.session());
+        let retry = self.prepare_retry(&create, 0);
+        let mut answer = session.create_open(caller.into(), create).await;
+        if let Some(create) = self.free_for_retry(retry, &answer).await {
+            answer = session.create_open(caller.into(), create).await;
+        }
+        Ok(self.replied(asked, answer?, false).await)
     }
 
     /// Queues a commit of these files. `build` runs when its turn has come, because a file has its
@@ -303,13 +328,18 @@ impl Outbox {
         build: impl FnOnce() -> Op,
         overdue: &mut Option<OverdueReply>,
     ) -> Result<(v1::Reply, Position), ClientError> {
+        let overtaken = self.cx.coherence.ahead.lock().queue.last_deferred();
         let turn = self.enqueue(Request::Commit(inos.to_vec()));
         turn.wait().await.map_err(unsettled)?;
         self.cx.coherence.ahead.lock().ask_about(inos);
         let generation = self.cx.generation();
-        let (caller, op) = (Caller::default().into(), build());
-        let session = self.cx.session();
-        let reply = session.mutate_tracked(caller, op, overdue).await?;
+        let (caller, op) = (Caller::default(), build());
+        let (session, retry) = (self.cx.session(), self.prepare_retry(&op, overtaken));
+        let mut answer = session.mutate_tracked(caller.into(), op, overdue).await;
+        if let Some(op) = self.free_for_retry(retry, &answer).await {
+            answer = session.mutate_tracked(caller.into(), op, overdue).await;
+        }
+        let reply = answer?;
         let at = position_of(reply.position);
         for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {
             self.cx.saw_as(generation, attr, at, true);

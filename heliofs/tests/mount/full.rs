@@ -90,3 +90,66 @@ fn hosts_that_fill_a_volume_together_keep_every_successful_write() {
     }
     assert!(((1 << 20)..=(2 << 20)).contains(&written.concat().len()));
 }
+
+/// Makes a file of 768 KiB again and again under limits of 1 MiB and a few inodes.
+fn reuse_freed_space(directory: &Path, other: &Path) {
+    let (path, data) = (directory.join("copy"), noise(768 << 10, 1));
+    let write = |mut file: File| {
+        file.write_all(&data).unwrap();
+        nix::unistd::close(file).unwrap();
+    };
+    write(File::create_new(&path).unwrap());
+    // These files use up the inodes.
+    let spare = (0..10).map(|number| directory.join(number.to_string()));
+    let spare = Vec::from_iter(spare.take_while(|it| File::create_new(it).is_ok()));
+    assert!(spare.len() < 10, "there is no limit of inodes");
+    for _ in 0..3 {
+        fs::remove_file(&path).unwrap();
+        write(File::create_new(&path).unwrap());
+
+        fs::rename(&spare[0], &path).unwrap();
+        write(File::create_new(&spare[0]).unwrap());
+
+        // The write that follows this removal depends on no namespace operation.
+        let open = File::options().write(true).open(&path).unwrap();
+        fs::remove_file(&spare[0]).unwrap();
+        write(open);
+        File::create_new(&spare[0]).unwrap();
+    }
+    assert!(fs::read(other.join("copy")).unwrap() == data);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_next_call_can_use_what_a_removed_or_replaced_file_has_held() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    let limits = ["--capacity", "1M", "--inodes", "5"];
+    for mode in ["defaults", "deferred"] {
+        for kind in ["volume", "directory", "--uid", "--gid"] {
+            let volume = format!("{mode}-{}", kind.trim_start_matches('-'));
+            cluster.format_file(&volume, if kind == "volume" { &limits } else { &[] });
+            let (mount, other) = (
+                Mount::of(&cluster, &volume, &["-o", mode]),
+                cluster.mount(&volume),
+            );
+            fs::create_dir(other.join("job")).unwrap();
+            let (path, url) = (other.join("job"), cluster.volume_url(&volume));
+            let of = match kind {
+                "volume" => None,
+                "directory" => Some(vec![path.to_str().unwrap()]),
+                owner => Some(vec![&url, owner, "0"]),
+            };
+            if let Some(of) = of {
+                cluster
+                    .run(&[&["quota", "set"], &of[..], &limits].concat())
+                    .success();
+                wait_for("the quota", PATIENCE, || {
+                    let shown = cluster.run(&[&["quota", "get"], &of[..]].concat());
+                    shown.success().out.contains("ready").then_some(())
+                });
+            }
+            println!("{volume}");
+            reuse_freed_space(&mount.join("job"), &path);
+        }
+    }
+}

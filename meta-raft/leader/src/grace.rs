@@ -76,7 +76,12 @@ impl Grace {
 
     /// Orphans that nobody holds may be reaped.
     pub fn may_reap(&self, now: Instant) -> bool {
-        self.is_over(now) && self.passed_over.is_empty() && self.has_rested(now)
+        self.misses_nobody(now) && self.has_rested(now)
+    }
+
+    /// Orphans wait for no session, and at most for the end of their rest.
+    pub(crate) fn misses_nobody(&self, now: Instant) -> bool {
+        self.is_over(now) && self.passed_over.is_empty()
     }
 
     /// The sessions that have come back have reported all that they have open.

@@ -67,6 +67,8 @@ pub struct VolumeSessions {
     pub(crate) lease: Duration,
     /// There may be an orphan to reap.
     pub(crate) reap_wanted: AtomicBool,
+    /// The reaper has ended a turn.
+    pub(crate) reaped: Notify,
     /// There may be erasures or tree removals to go on with.
     pub(crate) work_wanted: AtomicBool,
     pub(crate) bookmarks: Bookmarks,
@@ -187,6 +189,27 @@ impl VolumeSessions {
             if seen.wait_for(|seen| *seen >= position.seq).await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Waits until the removed files that nobody has open by now no longer count toward any limit.
+    /// Files that are removed later do not prolong the wait.
+    pub(crate) async fn removed_files_freed(&self) {
+        let mut awaited = None;
+        loop {
+            // Before looking, so that no turn is missed.
+            let reaped = self.reaped.notified();
+            {
+                let (soft, now) = (self.soft(), Instant::now());
+                awaited = awaited.or_else(|| soft.awaiting_reap(now));
+                if let Some(inos) = &mut awaited {
+                    while inos.pop_if(|ino| !soft.awaits_reap(*ino, now)).is_some() {}
+                    if inos.is_empty() {
+                        return;
+                    }
+                }
+            }
+            reaped.await;
         }
     }
 
@@ -342,6 +365,7 @@ impl Hub {
             records: Arc::clone(records),
             lease: self.shared.timings.lease,
             reap_wanted: AtomicBool::new(false),
+            reaped: Notify::new(),
             work_wanted: AtomicBool::new(false),
             bookmarks: Bookmarks::default(),
             beaten: AtomicU64::new(0),

@@ -208,6 +208,11 @@ impl Opens {
         free
     }
 
+    /// The inodes whose reap has begun.
+    pub(crate) fn reaping(&self) -> &HashSet<u64> {
+        &self.reaping
+    }
+
     /// The reap is done.
     pub fn end_reap(&mut self, ino: u64) {
         self.reaping.remove(&ino);

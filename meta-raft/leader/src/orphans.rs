@@ -107,6 +107,16 @@ impl Orphans {
         any
     }
 
+    /// Those that are yet to be looked at.
+    pub(crate) fn candidates(&self) -> &BTreeSet<u64> {
+        &self.candidates
+    }
+
+    /// Whether `ino` waits for [`Orphans::freed`].
+    pub(crate) fn is_held(&self, ino: u64) -> bool {
+        self.held.contains(&ino)
+    }
+
     /// The next to look at.
     pub fn pop(&mut self) -> Option<u64> {
         self.candidates.pop_first()

@@ -9,6 +9,8 @@ use meta_client::Session;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::bind_mounts::{bound_names, escaped};
+
 /// See the module.
 #[derive(Default)]
 pub(crate) struct RemovedFiles {
@@ -29,15 +31,39 @@ impl RemovedFiles {
         self.files.lock().keys().copied().collect()
     }
 
-    pub(crate) fn name_of(&self, ino: u64) -> Option<Bytes> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.lock().is_empty()
+    }
+
+    fn name_of(&self, ino: u64) -> Option<Bytes> {
         Some(self.files.lock().get(&ino)?.0.clone())
     }
 
     /// Lets the cluster delete the file.
     pub(crate) fn release(&self, ino: u64) {
-        let removed = self.files.lock().remove(&ino);
-        if let Some((_, session)) = removed {
+        // Under the lock, so that the release precedes the requests of whoever finds the file gone.
+        let mut files = self.files.lock();
+        if let Some((_, session)) = files.remove(&ino) {
             session.release(Ino(ino));
+        }
+    }
+
+    /// Releases those of `inos` that are still kept, unless a bind mount shows them.
+    pub(crate) async fn release_unbound(&self, inos: Vec<u64>) {
+        let left: Vec<_> = inos
+            .into_iter()
+            .filter_map(|ino| Some((ino, self.name_of(ino)?)))
+            .collect();
+        if left.is_empty() {
+            return;
+        }
+        let bound = tokio::task::spawn_blocking(bound_names)
+            .await
+            .unwrap_or_default();
+        for (ino, name) in left {
+            if !bound.contains(&escaped(&name)) {
+                self.release(ino);
+            }
         }
     }
 }

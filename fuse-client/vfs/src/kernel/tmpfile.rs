@@ -1,11 +1,9 @@
 //! O_TMPFILE: files that are created without a name, and may get one from `linkat`.
 
-use std::time::Instant;
-
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::CORE_LEVEL_SAFE_CLOSE;
-use heliofs_proto::v1::{self, FileKind, command::Op};
+use heliofs_proto::v1::{self, FileKind};
 
 use super::Kernel;
 use super::file::{OpenHow, Opened};
@@ -40,12 +38,10 @@ impl Kernel {
         };
         let adoption = self.adoption.read().await;
         let session = self.cx.session();
-        let changed = {
-            let _turn = self.outbox.admit(&Op::Create(create.clone())).await?;
-            let asked = (self.cx.generation(), Instant::now());
-            let reply = session.create_open(caller.into(), create).await?;
-            self.outbox.replied(asked, reply, false).await
-        };
+        let changed = self
+            .outbox
+            .create_open(Some(&session), caller, create)
+            .await?;
         let entry = changed.entry(&self.cx)?;
         let ino = entry.attr.ino;
         let opened = self.open_made(&entry, changed.reply.quota_room);

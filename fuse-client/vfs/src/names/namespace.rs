@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -233,10 +232,7 @@ impl Names {
         if !open {
             return self.outbox.mutate(caller, Op::Create(create)).await;
         }
-        let _turn = self.outbox.admit(&Op::Create(create.clone())).await?;
-        let asked = (self.cx.generation(), Instant::now());
-        let reply = self.cx.session().create_open(caller.into(), create).await?;
-        Ok(self.outbox.replied(asked, reply, false).await)
+        self.outbox.create_open(None, caller, create).await
     }
 
     pub(crate) async fn unlink(

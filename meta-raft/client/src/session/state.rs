@@ -88,6 +88,8 @@ struct Pending {
     restores: bool,
     /// A create whose file the caller goes on to use.
     keeps_open: bool,
+    /// A mutation that was rejected for lack of space, and has been sent again.
+    has_lacked_space: bool,
     /// Recalls that have overtaken its answer: what that grants may be returned already.
     recalls: Vec<Recalled>,
 }
@@ -271,6 +273,7 @@ impl State {
             wakes: None,
             restores: false,
             keeps_open: false,
+            has_lacked_space: false,
             recalls: Vec::new(),
         };
         let is_parked = self.is_behind_given_up(&pending.body);

@@ -720,6 +720,32 @@ async fn detaching_sends_what_is_queued_and_says_goodbye() {
 }
 
 #[tokio::test]
+async fn only_the_second_rejection_for_lack_of_space_is_final() {
+    let mut fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    let mut line = fake.line().await;
+    let created = spawn_creates(&session, 1).remove(0);
+    let mut sequences = Vec::new();
+    for verdict in [FsError::QuotaExceeded, FsError::NoSpace] {
+        let request = line.requests(1).await.remove(0);
+        sequences.push(command(&request).sequence);
+        line.respond(vec![v1::Response {
+            body: Some(Answer::Reply(v1::Reply {
+                error: verdict.into(),
+                ..Default::default()
+            })),
+            ..reply(&request)
+        }]);
+    }
+    assert!(sequences[0] < sequences[1]);
+    let verdict = created.await.unwrap();
+    assert!(matches!(
+        verdict,
+        Err(ClientError::Verdict(FsError::NoSpace))
+    ));
+}
+
+#[tokio::test]
 async fn verdicts_say_what_they_are() {
     let mut fake = fake().await;
     let session = attach(&[&fake], options()).await;

@@ -143,6 +143,7 @@ impl Turn<'_> {
         let (reaped, worked) = futures::join!(async { reaping?.run(self).await }, async {
             Ok::<_, Corruption>(works && self.work(cursors, is_behind).await?)
         });
+        volume.reaped.notify_waiters();
         let mut step = Step::Idle;
         for (more, wanted, what) in [
             (reaped, &volume.reap_wanted, "orphans"),

@@ -96,6 +96,27 @@ impl Soft {
         self.orphans.found(inos, more);
     }
 
+    /// The orphans of which [`Soft::awaits_reap`] is true. `None`: a search has yet to find some.
+    pub(crate) fn awaiting_reap(&self, now: Instant) -> Option<Vec<u64>> {
+        if self.orphans.search_after().is_some() && self.grace.misses_nobody(now) {
+            return None;
+        }
+        let known = (self.orphans.candidates().iter())
+            .chain(&self.survey.cleared)
+            .chain(self.opens.reaping());
+        let known = known.copied().chain(self.grants.recalled());
+        Some(known.filter(|ino| self.awaits_reap(*ino, now)).collect())
+    }
+
+    /// Whether `ino` is an orphan that waits neither for a close nor for an absent session.
+    pub(crate) fn awaits_reap(&self, ino: u64, now: Instant) -> bool {
+        let is_due = self.opens.reaping().contains(&ino)
+            || self.survey.cleared.contains(&ino)
+            || self.orphans.candidates().contains(&ino) && self.grace.misses_nobody(now)
+            || self.orphans.is_held(ino) && self.grants.is_recalled(ino);
+        is_due && !self.opens.is_held(ino)
+    }
+
     /// A reap that was begun is to be gone on with.
     pub fn reap_again(&mut self, ino: u64) {
         self.survey.cleared.insert(ino);

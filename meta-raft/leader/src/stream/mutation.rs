@@ -14,12 +14,16 @@ use super::{Done, SessionStream, all_returned};
 use crate::allowance::Turn;
 use crate::confined::numbers_of_command;
 use crate::outbox::Outgoing;
-use crate::soft::Makes;
 use crate::soft::confirming::Outdates;
+use crate::soft::{Makes, Wake};
 use crate::{Failed, reads};
 
 /// What was returned is kept for so long for a session that is about to ask again: others could take it again and again.
 const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long a rejection for lack of space waits for a reaper that fails or is far behind. A client
+/// gets two of them in a row, and should see them instead of its own timeout.
+const FREEING_WAIT: Duration = Duration::from_secs(3);
 
 impl SessionStream {
     /// Proposes a mutation, unless it is refused at once. `forbidden`: the client's token does not allow it.
@@ -72,6 +76,9 @@ impl SessionStream {
             };
             // Waiting for other clients' caches does not use the log.
             drop(turn);
+            if matches!(reply.error(), FsError::NoSpace | FsError::QuotaExceeded) {
+                stream.wait_for_freed_space().await;
+            }
             let outdated = outdates.given(&reply);
             stream.volume.caches_dropped(stream.session, outdated).await;
             let seq = reply.position.unwrap_or_default().seq;
@@ -83,6 +90,20 @@ impl SessionStream {
             barrier.passed().await;
             Ok(Done::Mutation { id, makes, reply })
         })
+    }
+
+    /// Delays a rejection for lack of space, so that the client's next attempt finds the space of
+    /// all files that were removed before. Removals themselves thus never wait for the reaper.
+    async fn wait_for_freed_space(&self) {
+        if self.leader.records().is_mirror(self.volume.id) {
+            // Its source reaps for it.
+            return;
+        }
+        self.wake(Wake::reaper(true));
+        let freed = tokio::time::timeout(FREEING_WAIT, self.volume.removed_files_freed());
+        if freed.await.is_err() {
+            tracing::debug!(volume = %self.volume.id, "removed files are not freed in time");
+        }
     }
 
     /// Withholds new directories from a client that the fence store does not admit, and returns

@@ -14,6 +14,24 @@ use crate::session::holds::Hold;
 /// While the cluster refuses the token, operations fail after so long: not at once, since whoever repeats them would do nothing else.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
+impl Pending {
+    /// Whether this is the first rejection of a mutation for lack of space. The leader has delayed
+    /// it until the files that were removed before had been freed, so only a second one is final.
+    fn may_fit_next_time(&self, response: &v1::Response) -> bool {
+        let (Body::Command(command), Some(v1::response::Body::Reply(reply))) =
+            (&self.body, &response.body)
+        else {
+            return false;
+        };
+        // A batch, or a commit with a verdict for each file, may have taken effect in part.
+        let has_no_effect = !matches!(command.op, Some(Op::Batch(_))) && reply.files.is_empty();
+        matches!(reply.error(), FsError::NoSpace | FsError::QuotaExceeded)
+            && has_no_effect
+            && !self.has_lacked_space
+            && self.caller.as_ref().is_some_and(|it| !it.is_closed())
+    }
+}
+
 impl State {
     /// Takes in a response; whom to tell. Also says whether the server no longer knows the session.
     pub(in crate::session) fn answered(
@@ -33,6 +51,10 @@ impl State {
         }
         if !response.leased.is_empty() {
             self.ask_again(pending, response.leased, now);
+            return false;
+        }
+        if pending.may_fit_next_time(&response) {
+            self.try_again(pending);
             return false;
         }
         if response.read_lease {
@@ -143,6 +165,20 @@ impl State {
         if given_up {
             self.unpark();
         }
+    }
+
+    /// Sends a mutation that has lacked space once more, under a new sequence.
+    fn try_again(&mut self, mut pending: Pending) {
+        if let Body::Command(command) = &mut pending.body {
+            self.window.resolve(command.sequence);
+            command.sequence = 0;
+        }
+        pending.has_lacked_space = true;
+        let id = self.next_id;
+        self.next_id += 1;
+        self.pending.insert(id, pending);
+        self.parked.push(id);
+        self.unpark();
     }
 
     /// A read is answered that the mutation `id` waited for.
