@@ -4,13 +4,14 @@
 //! pages come from the bucket. Only the writer thread adds and evicts, so budgets have one owner.
 
 mod direct;
+mod stall;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
@@ -66,6 +67,8 @@ struct Inner {
     failing: AtomicBool,
     /// The kernel and the file system support [`DiskTier::read_cached`], as far as is known.
     can_read_cached: AtomicBool,
+    /// Reads that are overdue and have not returned yet. See [`DiskTier::stall`].
+    overdue_reads: AtomicUsize,
     write_rate: Mutex<WriteRate>,
     metrics: Arc<Metrics>,
     /// Held as long as the slot is in use.
@@ -111,7 +114,6 @@ impl DiskTier {
             ))
         };
         let slot = slots::take(&options.directory, volume_name).map_err(invalid)?;
-        slots::empty_old(&options.directory, volume_name);
         let inner = Arc::new(Inner {
             directory: slot.path.clone(),
             volume,
@@ -127,6 +129,7 @@ impl DiskTier {
             full: AtomicBool::new(false),
             failing: AtomicBool::new(false),
             can_read_cached: AtomicBool::new(true),
+            overdue_reads: AtomicUsize::new(0),
             write_rate: Mutex::default(),
             metrics,
             slot,
@@ -135,8 +138,8 @@ impl DiskTier {
         let writer = std::thread::Builder::new()
             .name("heliofs-cache".to_owned())
             .spawn({
-                let inner = Arc::clone(&inner);
-                move || inner.run(&queue)
+                let (inner, volume_name) = (Arc::clone(&inner), volume_name.to_owned());
+                move || inner.run(&queue, &volume_name)
             })
             .map_err(invalid)?;
         Ok(Self {
@@ -189,6 +192,9 @@ impl DiskTier {
         frame: FrameNumber,
         mut pages: Range<u32>,
     ) -> Option<Vec<(RunKey, Range<u32>)>> {
+        if self.is_stalled() {
+            return None;
+        }
         let index = self.inner.index.lock();
         let mut parts = Vec::new();
         while !pages.is_empty() {
@@ -215,9 +221,12 @@ impl DiskTier {
         }
     }
 
-    /// Whether the last write was neither skipped for lack of free space nor failed.
+    /// Whether the disk responds, and the last write was neither skipped for lack of free space nor
+    /// failed.
     pub(super) fn takes_writes(&self) -> bool {
-        !self.inner.full.load(Ordering::Relaxed) && !self.inner.failing.load(Ordering::Relaxed)
+        !self.inner.full.load(Ordering::Relaxed)
+            && !self.inner.failing.load(Ordering::Relaxed)
+            && !self.is_stalled()
     }
 
     pub(super) fn bytes_max(&self) -> u64 {
@@ -241,7 +250,8 @@ impl DiskTier {
     /// Whether any page of these may be here; cheap, so that a miss costs no thread.
     pub fn may_have(&self, segment: SegmentId, frame: FrameNumber, pages: Range<u32>) -> bool {
         let index = self.inner.index.lock();
-        index.runs.contains_key(&segment)
+        !self.is_stalled()
+            && index.runs.contains_key(&segment)
             && pages
                 .into_iter()
                 .any(|page| index.peek(segment, frame, page).is_some())
@@ -427,18 +437,19 @@ fn is_out_of_space<T>(written: &io::Result<T>) -> bool {
 }
 
 impl Inner {
-    fn run(&self, queue: &Receiver<Job>) {
+    fn run(&self, queue: &Receiver<Job>, volume_name: &str) {
         loop {
             match self.slot.try_lock() {
                 Ok(true) => break,
                 Ok(false) if self.stopping.load(Ordering::Relaxed) => return,
                 Ok(false) => std::thread::sleep(SLOT_POLL),
                 Err(error) => {
-                    tracing::error!(directory = %self.directory.display(), %error, "cannot lock the disk cache");
-                    return;
+                    tracing::error!(directory = %self.directory.display(), %error, "cannot use the disk cache; continuing without it");
+                    return self.skip_all(queue);
                 }
             }
         }
+        slots::empty_old(&self.options.directory, volume_name);
         if let Err(error) = self.scan() {
             tracing::warn!(directory = %self.directory.display(), %error, "the disk cache starts empty");
         }
@@ -474,6 +485,18 @@ impl Inner {
                     // Whoever waited may have given up.
                     let _gone = done.send(());
                 }
+            }
+        }
+    }
+
+    /// Takes the jobs of a tier that stays empty. Dropping a flush ends its wait.
+    fn skip_all(&self, queue: &Receiver<Job>) {
+        self.failing.store(true, Ordering::Relaxed);
+        for job in queue {
+            if let Job::Write { raw, .. } = job {
+                self.metrics.disk_writes_skipped.inc();
+                self.pending_bytes
+                    .fetch_sub(length_of(&raw), Ordering::Relaxed);
             }
         }
     }

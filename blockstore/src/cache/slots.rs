@@ -4,6 +4,7 @@ use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 use heliofs_proto::process::PerProcess;
@@ -29,6 +30,8 @@ pub fn in_use() -> Vec<PathBuf> {
 
 /// Makes the stores that are opened from now on choose these slots although another process still
 /// has them. They start caching once it has exited. A free slot would mean a cold cache.
+///
+/// Opening such a store does not touch the disk, so it succeeds even if that has failed or hangs.
 #[doc(hidden)]
 pub fn inherit(slots: Vec<PathBuf>) {
     *INHERITED.lock() = slots;
@@ -38,18 +41,23 @@ pub fn inherit(slots: Vec<PathBuf>) {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) path: PathBuf,
-    lock: File,
+    /// That of an inherited slot is opened by [`Slot::try_lock`].
+    lock: OnceLock<File>,
 }
 
 impl Slot {
-    fn new(path: PathBuf, lock: File) -> Self {
+    fn new(path: PathBuf, lock: OnceLock<File>) -> Self {
         IN_USE.lock().push(path.clone());
         Self { path, lock }
     }
 
     /// Whether the slot is ours by now. Only an inherited one is not from the start.
     pub(super) fn try_lock(&self) -> io::Result<bool> {
-        try_lock(&self.lock)
+        if let Some(lock) = self.lock.get() {
+            return try_lock(lock);
+        }
+        let lock = open_lock(&self.path)?;
+        try_lock(self.lock.get_or_init(|| lock))
     }
 }
 
@@ -65,18 +73,16 @@ fn path_of(directory: &Path, volume_name: &str, slot: u32) -> PathBuf {
 
 /// The inherited slot below `directory`, or else the first free one.
 pub(super) fn take(directory: &Path, volume_name: &str) -> io::Result<Slot> {
-    std::fs::create_dir_all(directory)?;
     let is_here =
         |path: &mut PathBuf| (0..SLOTS_MAX).any(|it| *path == path_of(directory, volume_name, it));
     let inherited = INHERITED.lock().extract_if(.., is_here).next();
     if let Some(path) = inherited {
-        let lock = open_lock(&path)?;
-        return Ok(Slot::new(path, lock));
+        return Ok(Slot::new(path, OnceLock::new()));
     }
     for slot in 0..SLOTS_MAX {
         let path = path_of(directory, volume_name, slot);
         if let Some(lock) = lock(&path)? {
-            return Ok(Slot::new(path, lock));
+            return Ok(Slot::new(path, lock.into()));
         }
     }
     Err(io::Error::other(format!(
@@ -101,6 +107,9 @@ fn lock(slot: &Path) -> io::Result<Option<File>> {
 }
 
 fn open_lock(slot: &Path) -> io::Result<File> {
+    if let Some(above) = slot.parent() {
+        std::fs::create_dir_all(above)?;
+    }
     // It holds what is in the volume's files, whoever may read those.
     DirBuilder::new().recursive(true).mode(0o700).create(slot)?;
     File::create(slot.join("lock"))

@@ -42,6 +42,9 @@ const TABLES_MAX: usize = 256;
 /// Downloads of this many pages are not copied into the memory tier if there is a disk tier.
 const LARGE_RUN_PAGES: usize = 8;
 
+/// Even a busy hard disk responds sooner. If it is merely slow, the bucket gets needless requests.
+const DISK_TIMEOUT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// Groups rising page numbers into the runs that are fetched with one request each.
 pub(super) fn runs_of(pages: impl IntoIterator<Item = u32>) -> Vec<Range<u32>> {
     let mut runs: Vec<Range<u32>> = Vec::new();
@@ -71,6 +74,8 @@ pub(super) struct Shared {
     pub(super) replica: ArcSwapOption<Replica>,
     /// See [`StoreOptions::deadline`].
     pub(super) deadline: std::time::Duration,
+    /// A read of the disk tier is overdue after this time.
+    pub(super) disk_timeout: std::time::Duration,
     /// Where objects are that the bucket lacks.
     pub(super) second: Option<Second>,
     pub(super) volume: VolumeId,
@@ -133,6 +138,7 @@ impl Shared {
             nearby: options.nearby.clone(),
             replica: ArcSwapOption::empty(),
             deadline: options.deadline,
+            disk_timeout: options.attempt_timeout.min(DISK_TIMEOUT_MAX),
             second,
             volume,
             runtime,

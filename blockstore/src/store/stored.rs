@@ -102,12 +102,31 @@ impl Shared {
         if let Some(disk) = &self.disk
             && disk.may_have(segment, frame, wanted.clone())
         {
-            let disk = Arc::clone(disk);
-            let range = wanted.clone();
-            let read = self
-                .runtime
-                .spawn_blocking(move || disk.read(segment, frame, range))
-                .await;
+            let (reader, range) = (Arc::clone(disk), wanted.clone());
+            let read = move || reader.read(segment, frame, range);
+            let mut reading = self.runtime.spawn_blocking(read);
+            let read = match tokio::time::timeout(self.disk_timeout, &mut reading).await {
+                Ok(read) => read,
+                Err(_) => {
+                    let stall = disk.of(segment).stall();
+                    // A task of its own, so that the stall lasts as long as the read does.
+                    let late = self.runtime.spawn(async move {
+                        let _stall = stall;
+                        reading.await
+                    });
+                    let download = self.download(segment, frame, wanted.clone(), length);
+                    // The disk may only be slow, while the bucket is unreachable.
+                    tokio::select! {
+                        biased;
+                        read = late => read.and_then(|read| read),
+                        mut fetched = Box::pin(download) => {
+                            // A download that has guessed the length of pages may bring more or fewer.
+                            fetched.resize(wanted.len(), Err(Missed::Beyond));
+                            return fetched;
+                        }
+                    }
+                }
+            };
             for (slot, page) in pages.iter_mut().zip(read.unwrap_or_default()) {
                 *slot = page.map(Ok);
             }

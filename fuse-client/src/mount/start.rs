@@ -83,6 +83,8 @@ pub fn connect<'a>(
         let lock = inherited.as_mut().and_then(|it| it.staging_lock.take());
         let staging = match (options.fs.staging.clone(), lock) {
             (Some(options), Some(lock)) => Staging::inherit(options, lock)?,
+            // The previous worker has staged nothing, so a broken cache disk must not matter.
+            (Some(options), None) if inherited.is_some() && !options.active => None,
             (Some(options), None) => Staging::open(options)?,
             (None, _) => None,
         };

@@ -210,7 +210,10 @@ impl Staging {
         }
         for name in names(directory)? {
             if name.ends_with(".part") {
-                fs::remove_file(directory.join(&name))?;
+                // A disk that has become read-only must not keep the records from being uploaded.
+                if let Err(error) = fs::remove_file(directory.join(&name)) {
+                    tracing::warn!(name, %error, "cannot remove an incomplete staged record");
+                }
             } else if let Some(number) = number_of(&name) {
                 found.insert(number, directory.join(&name));
                 last = last.max(number);

@@ -119,6 +119,9 @@ impl DiskTier {
 
     /// Some `bytes` of a page that [`Self::read_cached`] has returned lately, verified.
     pub(in crate::cache) fn read_part(&self, at: PageKey, bytes: Range<usize>) -> Option<Bytes> {
+        if self.is_stalled() {
+            return None;
+        }
         let (key, run) = {
             let mut index = self.inner.index.lock();
             let key = index.peek(at.segment, at.frame, at.page)?;

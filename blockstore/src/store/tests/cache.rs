@@ -1,6 +1,8 @@
 //! The disk tier: kept over a restart, verified, bounded.
 
+use std::fs::File;
 use std::path::{Path as FsPath, PathBuf};
+use std::time::Duration;
 
 use super::*;
 use crate::DiskCacheOptions;
@@ -296,10 +298,10 @@ async fn a_file_is_closed_when_it_is_evicted_or_removed_by_hand() {
         }
         let closed = async {
             while is_open() {
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let deadline = std::time::Duration::from_secs(60);
+        let deadline = Duration::from_secs(60);
         tokio::time::timeout(deadline, closed).await.unwrap();
     }
 }
@@ -498,4 +500,47 @@ async fn two_mounts_share_a_directory_without_sharing_files() {
         store.flush_cache().await;
     }
     assert_eq!(files(directory.path()).len(), 2);
+}
+
+#[tokio::test]
+async fn reads_go_to_the_bucket_for_as_long_as_the_disk_hangs() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = Rig::new(1, Rates::default());
+    let data = noise(1000, 1);
+    let store = rig.store(options(directory.path(), 1 << 30));
+    let (mut cached, mut hung) = (Vec::new(), Vec::new());
+    for id in [1, 2] {
+        let (built, numbers) = segment(id, std::slice::from_ref(&data));
+        store.put(built).await.unwrap();
+        cached.push(range(id, numbers[0], 0, data.len()));
+        store.read(cached[id as usize - 1]).await.unwrap();
+        store.flush_cache().await;
+        if id == 1 {
+            hung = files(directory.path());
+        }
+    }
+    drop(store);
+    let store = rig.store(options(directory.path(), 1 << 30));
+    store.flush_cache().await;
+    // The first read of a frame then skips the non-blocking path, which a FIFO would block too.
+    store.shared.expect_codecs();
+    std::fs::remove_file(&hung[0]).unwrap();
+    nix::unistd::mkfifo(&hung[0], nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let before = rig.failing.gets().0;
+    let read = async |at| tokio::time::timeout(Duration::from_secs(60), store.read(at)).await;
+    let reads = [read(cached[0]).await, read(cached[1]).await];
+    let gets = rig.failing.gets().0;
+    // This ends the wait for the FIFO, without which the runtime could not shut down.
+    let _writer = File::options().read(true).write(true).open(&hung[0]);
+    for read in reads {
+        assert_eq!(read.expect("the read waits for the disk").unwrap(), data);
+    }
+    assert_eq!(gets, before + 2);
+
+    let disk = store.shared.disk.as_ref().unwrap();
+    while !disk.may_have(SegmentId(2), cached[1].frame, 0..1) {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(store.read(cached[1]).await.unwrap(), data);
+    assert_eq!(rig.failing.gets().0, gets, "from the cache again");
 }

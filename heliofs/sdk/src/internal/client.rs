@@ -251,7 +251,7 @@ async fn open_buckets(
 ) -> Result<Opened> {
     let (storage, second) = home.buckets(welcome)?;
     if !checks {
-        return Opened::new(home, welcome, &storage, second.as_ref());
+        return Opened::again(home, welcome, &storage, second.as_ref());
     }
     let prefix = welcome.prefix.as_str();
     // A bucket that is gone or another's must be noticed now, not at the first read.

@@ -14,6 +14,7 @@ use nix::unistd::gettid;
 use super::losses::{damage_buffer, losses, unsynced};
 use super::survival::defer_after;
 use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, is_locked, lock_waiter, read_at, upgrade};
+use crate::support::disk::Disk;
 use crate::support::mirror::{catch_up, mirror_of};
 use crate::support::{Mount, Process, noise, wait_for};
 
@@ -94,6 +95,36 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
     again.write_all(b"again").unwrap();
     again.sync_all().unwrap();
     assert_eq!(fs::read(other.join("dirty")).unwrap(), b"again");
+}
+
+#[test]
+#[ignore = "needs root, FUSE and loop devices"]
+fn a_worker_restarts_although_its_cache_disk_has_failed_or_hangs() {
+    let cluster = cluster();
+    let other = cluster.mount(VOLUME);
+    for (name, fail) in [
+        ("failed", Disk::lose_power as fn(&Disk)),
+        ("hung", Disk::hang),
+    ] {
+        let disk = Disk::new(32);
+        let mount = Mount::with_cache(&cluster, VOLUME, Some(disk.path()), &UNFLUSHED);
+        let (mut file, data) = (
+            File::create_new(mount.join(name)).unwrap(),
+            noise(300_000, 1),
+        );
+        fail(&disk);
+        // The second worker passes on a slot that it has never had.
+        for half in data.chunks(data.len() / 2) {
+            file.write_all(half).unwrap();
+            mount.crash_worker();
+        }
+        nix::unistd::close(file).unwrap();
+        assert!(fs::read(other.join(name)).unwrap() == data, "{name}");
+        if name == "hung" {
+            disk.thaw();
+        }
+        mount.unmount();
+    }
 }
 
 #[test]

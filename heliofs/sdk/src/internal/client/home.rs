@@ -65,6 +65,32 @@ impl Opened {
         storage: &StorageConfig,
         second: Option<&StorageConfig>,
     ) -> Result<Self> {
+        Self::with(home, welcome, storage, second, true)
+    }
+
+    /// Like [`Self::new`], for a client that programs already depend on. It goes on without a disk
+    /// cache that has become unusable.
+    pub(super) fn again(
+        home: &Home,
+        welcome: &Welcome,
+        storage: &StorageConfig,
+        second: Option<&StorageConfig>,
+    ) -> Result<Self> {
+        Self::new(home, welcome, storage, second).or_else(|failure| {
+            let opened = Self::with(home, welcome, storage, second, false)?;
+            let error = failure.message();
+            tracing::error!(error, "cannot use the disk cache; continuing without it");
+            Ok(opened)
+        })
+    }
+
+    fn with(
+        home: &Home,
+        welcome: &Welcome,
+        storage: &StorageConfig,
+        second: Option<&StorageConfig>,
+        has_disk_cache: bool,
+    ) -> Result<Self> {
         if let (Some(lost), None) = (&welcome.second, second) {
             tracing::warn!(
                 bucket = lost.bucket,
@@ -76,11 +102,12 @@ impl Opened {
         let storage = &storage;
         // Of its own: the counters of the store before can't be registered twice.
         let registry = Registry::new();
-        let options = StoreOptions {
+        let mut options = StoreOptions {
             nearby: Some(home.group.of(&storage.uuid)),
             opener,
             ..config.store_options(storage, &registry)
         };
+        options.disk_cache = options.disk_cache.filter(|_| has_disk_cache);
         let copies = match second {
             Some(second) if config.background_jobs && !welcome.read_only => Some((
                 copying::open(welcome, storage, second, &options)?,
@@ -370,7 +397,7 @@ impl Arrival for Home {
         };
         let opened = self
             .buckets(welcome)
-            .and_then(|(storage, second)| Opened::new(self, welcome, &storage, second.as_ref()));
+            .and_then(|(storage, second)| Opened::again(self, welcome, &storage, second.as_ref()));
         let opened = opened.map_err(|failure| failure.message().to_owned())?;
         tracing::info!(
             bucket = opened.reached.0.bucket,

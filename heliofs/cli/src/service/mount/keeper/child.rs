@@ -32,7 +32,8 @@ const PF_SIGNALED: u64 = 0x400;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum End {
     Exited(ExitStatus),
-    /// It was killed, but a thread waits in the kernel until somebody serves the mount again.
+    /// It was killed, but a thread waits in the kernel until somebody serves the mount again, or
+    /// for a cache disk.
     Stuck,
 }
 
@@ -160,7 +161,8 @@ fn find_in_proc(pid: u32) -> Option<PathBuf> {
 }
 
 /// Whether all that is left of a process are threads that wait for the mount itself: those that send
-/// invalidations, and those that make calls on it. Source: proc_pid_stat(5).
+/// invalidations, and those that make calls on it. The writer of a hung cache disk may be left too,
+/// because its lock keeps the next worker out of its slot. Source: proc_pid_stat(5).
 fn is_stuck(process: &Path) -> bool {
     let stat = |path: &Path| fs::read_to_string(path.join("stat")).unwrap_or_default();
     let is_dead = |stat: &str| {
@@ -179,6 +181,7 @@ fn is_stuck(process: &Path) -> bool {
         .map(|it| stat(&it.path()))
         .filter(|it| !is_dead(it))
         .collect();
-    let waits = |stat: &String| stat.contains("(heliofs-tell") || stat.contains("(heliofs-wake)");
+    let harmless = ["(heliofs-tell", "(heliofs-wake)", "(heliofs-cache)"];
+    let waits = |stat: &String| harmless.iter().any(|name| stat.contains(name));
     !alive.is_empty() && alive.iter().all(waits)
 }
