@@ -301,7 +301,7 @@ impl Entry {
             version: self.version,
             record: Some(record),
         };
-        self.place = memory.replace(self.place, Some(&envelope.encode_to_vec()));
+        self.place = memory.replace(self.place, Some(&envelope.to_bytes()));
     }
 
     pub(crate) fn clear(&mut self) {
@@ -343,6 +343,25 @@ pub(crate) fn read(file: &File) -> io::Result<Contents> {
 /// Like [`Log::set_sequence`], for the log of a process that has ended.
 pub(crate) fn set_sequence_in(file: &File, last: u64) -> io::Result<()> {
     file.write_all_at(&last.to_ne_bytes(), 8 * SEQUENCE_AT as u64)
+}
+
+/// Replaces the entry `id` for good, in the log of a process that has ended.
+pub(crate) fn replace_in(file: &File, id: u64, record: Record) -> io::Result<()> {
+    let envelope = Envelope {
+        id,
+        version: u64::MAX,
+        record: Some(record),
+    };
+    let bytes = envelope.to_bytes();
+    let header = Header::of(&bytes);
+    let start = memory::read_words(file, 0, HEAD_WORDS)?[END_AT];
+    let end = start + (1 << header.class);
+    if end > WORDS as u64 {
+        return Err(io::Error::other("the worker's log is full"));
+    }
+    let block = [&header.encode().to_ne_bytes()[..], &bytes].concat();
+    file.write_all_at(&block, 8 * start)?;
+    file.write_all_at(&end.to_ne_bytes(), 8 * END_AT as u64)
 }
 
 fn parse(words: &[u64]) -> io::Result<Contents> {

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use scopeguard::guard;
 
 pub(crate) use self::send::Fate;
+use crate::buffer::shared::commits::CommitEntry;
 use crate::cancel;
 use crate::context::{Changed, Context};
 use crate::deferred::ahead::{Plan, State};
@@ -301,15 +302,16 @@ impl Outbox {
     }
 
     /// Queues a commit of these files. `build` runs when its turn has come, because a file has its
-    /// delegation and version only once it has been created. The reply has a verdict for each file,
-    /// unless the commit is rejected as a whole. A timeout sets `overdue`.
+    /// delegation and version only once it has been created. It gets the commit's entry in the log.
+    /// The reply has a verdict for each file, unless the commit is rejected as a whole. A timeout
+    /// sets `overdue`.
     pub(crate) async fn commit(
         &self,
         inos: &[u64],
-        build: impl FnOnce() -> v1::Commit,
+        build: impl FnOnce(&Arc<CommitEntry>) -> v1::Commit,
         overdue: &mut Option<OverdueReply>,
     ) -> Result<(v1::Reply, Position), ClientError> {
-        self.send_commit(inos, || Op::Commit(build()), overdue)
+        self.send_commit(inos, |entry| Op::Commit(build(entry)), overdue)
             .await
     }
 
@@ -317,7 +319,7 @@ impl Outbox {
     pub(crate) async fn commit_as(
         &self,
         inos: &[u64],
-        build: impl FnOnce() -> Op,
+        build: impl FnOnce(&Arc<CommitEntry>) -> Op,
     ) -> Result<(v1::Reply, Position), ClientError> {
         self.send_commit(inos, build, &mut None).await
     }
@@ -325,7 +327,7 @@ impl Outbox {
     async fn send_commit(
         &self,
         inos: &[u64],
-        build: impl FnOnce() -> Op,
+        build: impl FnOnce(&Arc<CommitEntry>) -> Op,
         overdue: &mut Option<OverdueReply>,
     ) -> Result<(v1::Reply, Position), ClientError> {
         let overtaken = self.cx.coherence.ahead.lock().queue.last_deferred();
@@ -333,11 +335,15 @@ impl Outbox {
         turn.wait().await.map_err(unsettled)?;
         self.cx.coherence.ahead.lock().ask_about(inos);
         let generation = self.cx.generation();
-        let (caller, op) = (Caller::default(), build());
+        let entry = CommitEntry::new(&self.cx.coherence.log());
+        let (caller, op) = (Caller::default().into(), build(&entry));
         let (session, retry) = (self.cx.session(), self.prepare_retry(&op, overtaken));
-        let mut answer = session.mutate_tracked(caller.into(), op, overdue).await;
+        let sent = session.mutate_recorded(caller, op, Some(entry.clone()), overdue);
+        let mut answer = sent.await;
         if let Some(op) = self.free_for_retry(retry, &answer).await {
-            answer = session.mutate_tracked(caller.into(), op, overdue).await;
+            let caller = Caller::default().into();
+            let sent = session.mutate_recorded(caller, op, Some(entry), overdue);
+            answer = sent.await;
         }
         let reply = answer?;
         let at = position_of(reply.position);

@@ -42,7 +42,7 @@ use crate::base::Base;
 use crate::buffer::batches::Batches;
 use crate::buffer::fence::Progress;
 use crate::buffer::pieces::Pieces;
-use crate::buffer::shared::facts::{SentAppends, Stamp};
+use crate::buffer::shared::facts::Stamp;
 use crate::buffer::tail::End;
 
 /// See the module.
@@ -68,8 +68,6 @@ pub(crate) struct Unflushed {
     last_write: LastWrite,
     /// The size in a truncation that has had no reply.
     truncating_to: Option<u64>,
-    /// The last commit, if it had only appends.
-    sent: Option<SentAppends>,
     attributes: Option<v1::BufferedAttributes>,
     /// This mount has created the file, and neither a `close` nor a commit of it has begun.
     is_new: bool,

@@ -41,6 +41,6 @@ pub use session::{
     position_of,
 };
 #[doc(hidden)]
-pub use session::{OverdueReply, Recorder, SessionState};
+pub use session::{CommandRecorder, OverdueReply, Recorder, SessionState};
 pub use token::{Token, TokenError};
 pub use url::{MetaUrl, UrlError};

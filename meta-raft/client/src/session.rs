@@ -60,7 +60,7 @@ pub use holder::HolderNotice;
 #[doc(hidden)]
 pub use overdue::OverdueReply;
 #[doc(hidden)]
-pub use recovery::Recorder;
+pub use recovery::{CommandRecorder, Recorder};
 use shared::Shared;
 #[doc(hidden)]
 pub use transfer::SessionState;

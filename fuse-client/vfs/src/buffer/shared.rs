@@ -3,26 +3,30 @@
 //! - `heap` has the bytes, and `buddies` decides where. A worker continues its predecessor's heap.
 //! - `index` says in the [log](crate::log) which bytes belong to which file.
 //! - `facts` is what else the commit of a file's data needs.
+//! - `commits` says which of those bytes the cluster has accepted, or how to find out.
 //!
 //! A write is entered before what it replaces is erased, and an entry is erased before its bytes
 //! are freed.
 
 mod buddies;
+pub(crate) mod commits;
 pub(crate) mod facts;
 pub(super) mod heap;
 pub(crate) mod index;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use self::commits::Commit;
+use self::facts::Doubt;
 use self::heap::Heap;
-use self::index::{FileIndex, Found};
+use self::index::{FileIndex, Found, InFlight};
 use super::pieces::Pieces;
 use crate::log::Log;
 
@@ -93,6 +97,35 @@ impl SharedBuffer {
             }
         }
         Ok((buffer, file, lost))
+    }
+
+    /// Drops what the crashed worker's `commits` have stored of the inherited `files`.
+    pub(crate) fn drop_committed(&self, files: &[InFlight], commits: &BTreeMap<u64, Commit>) {
+        let mut inherited = self.inherited.lock();
+        let accepted: HashSet<(u64, u64)> = commits
+            .iter()
+            .flat_map(|(id, commit)| commit.accepted.iter().map(|ino| (*id, *ino)))
+            .collect();
+        for file in files {
+            let Some(pieces) = inherited.get_mut(&file.ino) else {
+                continue;
+            };
+            for (commit, range) in &file.runs {
+                if accepted.contains(&(*commit, file.ino)) {
+                    pieces.drop_committed(range.clone());
+                }
+            }
+            let has_outcome = |it: &Doubt| commits.get(&it.commit).is_some_and(Commit::has_outcome);
+            if let Some(doubt) = file.doubt.filter(has_outcome) {
+                pieces.amend(|facts| facts.appended_from = doubt.appended_from);
+            }
+        }
+        // Attributes are buffered only before a file's first commit, so every commit has all of them.
+        for (_, ino) in accepted {
+            if let Some(pieces) = inherited.get_mut(&ino) {
+                pieces.amend(|facts| facts.attributes = None);
+            }
+        }
     }
 
     /// The index for a file that becomes dirty.

@@ -3,20 +3,24 @@
 //! A new worker first only enters them into its own log. It commits nothing before the keeper
 //! has that, so a crash during the recovery is like any other.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use heliofs_proto::ids::{Ino, MountId};
 use heliofs_proto::v1::{FileKind, change::Op};
 use meta_client::{ClientError, Session};
 
 use super::{Replay, SharedState, Snapshot};
 use crate::buffer::shared::SharedBuffer;
+use crate::buffer::shared::commits::Commit;
+use crate::buffer::shared::index::{Found, InFlight};
 use crate::coherence::Coherence;
 use crate::fs::Fs;
-use crate::log;
+use crate::log::{self, Record};
 
 /// From this feature version on, the cluster recognizes a batch that is sent again.
 const CORE_LEVEL_MOUNTS: u32 = 11;
@@ -61,6 +65,7 @@ impl Coherence {
     ) -> io::Result<(Crashed, File)> {
         let mut replay = Replay::of(log::read(&log)?);
         let dirty = std::mem::take(&mut replay.dirty);
+        let in_flight = dirty.iter().map(Found::in_flight).collect();
         let (buffer, heap, lost) =
             SharedBuffer::inherit(self.budget.bytes_max(), &self.log(), heap, dirty)?;
         self.inodes.shared.get_or_init(|| Arc::new(buffer));
@@ -69,6 +74,7 @@ impl Coherence {
             log,
             replay,
             lost,
+            in_flight,
         };
         Ok((crashed, heap))
     }
@@ -81,6 +87,7 @@ pub struct Crashed {
     replay: Replay,
     /// The files whose buffered data has died with it.
     lost: Vec<u64>,
+    in_flight: Vec<InFlight>,
 }
 
 impl Crashed {
@@ -90,6 +97,7 @@ impl Crashed {
             replay: replay_of_abandoned(&log)?,
             log,
             lost: Vec::new(),
+            in_flight: Vec::new(),
         })
     }
 
@@ -116,6 +124,9 @@ impl Crashed {
         }
         self.plan_recovery();
         let session = self.continue_session(template, generation).await?;
+        if let Some(buffer) = self.coherence.inodes.shared.get() {
+            buffer.drop_committed(&self.in_flight, &self.replay.commits);
+        }
         if session.is_none() {
             self.fence();
         }
@@ -174,6 +185,7 @@ impl Crashed {
         let Some(session) = resumed.await.map_err(io::Error::other)? else {
             return Ok(None);
         };
+        probe_commits(&session, &mut replay.commits, &self.log).await?;
         let log = self.log.try_clone()?;
         let record_sequence = move |last| {
             log::set_sequence_in(&log, last).expect("the page exists, and is in memory");
@@ -184,6 +196,26 @@ impl Crashed {
         self.coherence.continue_inherited(&session);
         Ok(Some(session))
     }
+}
+
+/// Learns the outcome of the `commits` that had no reply in `session`, and adds it to the crashed
+/// worker's `log`. The next command erases the replies in the cluster, and this worker may crash
+/// before the keeper has its own log.
+async fn probe_commits(
+    session: &Session,
+    commits: &mut BTreeMap<u64, Commit>,
+    log: &File,
+) -> io::Result<()> {
+    let id = session.welcome().session;
+    let unanswered = commits
+        .iter_mut()
+        .filter(|(_, it)| !it.has_outcome() && it.session == id);
+    let probes = unanswered.map(|(&entry, commit)| async move {
+        let reply = session.probe(commit.sequence).await;
+        *commit = Commit::with_reply(&reply.map_err(io::Error::other)?.unwrap_or_default());
+        log::replace_in(log, entry, Record::Commit(commit.clone()))
+    });
+    try_join_all(probes).await.map(drop)
 }
 
 /// What is left to do once the keeper has this worker's log.

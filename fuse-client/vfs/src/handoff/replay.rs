@@ -7,6 +7,7 @@ use meta_client::SessionState;
 
 use super::Snapshot;
 use crate::buffer::fence::Fence;
+use crate::buffer::shared::commits::Commit;
 use crate::buffer::shared::index::Found;
 use crate::cause::Cause;
 use crate::deferred::log::Backlog;
@@ -25,6 +26,8 @@ pub(crate) struct Replay {
     /// Also the inodes whose unlock was under way.
     locked: HashSet<u64>,
     pub(crate) dirty: Vec<Found>,
+    /// By the IDs of their entries.
+    pub(crate) commits: BTreeMap<u64, Commit>,
     pub(crate) backlog: Backlog,
 }
 
@@ -34,6 +37,7 @@ impl Replay {
         let (mut files, mut owners) = (BTreeMap::new(), Vec::new());
         let (mut dirty, mut runs) = (BTreeMap::new(), Vec::new());
         let (mut bounds, mut operations) = (None, Vec::new());
+        let mut commits = BTreeMap::new();
         for (id, record) in contents.records {
             match record {
                 Record::Open(file) => files.extend([(file.handle, file)]),
@@ -42,6 +46,7 @@ impl Replay {
                 Record::LockOwner(owner) => owners.push(owner),
                 Record::Dirty(facts) => dirty.extend([(id, Found::new(facts))]),
                 Record::Run(run) => runs.push(run),
+                Record::Commit(commit) => commits.extend([(id, commit)]),
                 Record::Loss(loss) => snapshot.losses.push(loss),
                 Record::Queue(found) => bounds = Some(found),
                 Record::Operation(logged) => operations.push(logged),
@@ -75,6 +80,7 @@ impl Replay {
             locks,
             locked,
             dirty: dirty.into_values().collect(),
+            commits,
             backlog: Backlog::of(bounds.unwrap_or_default(), operations),
         }
     }

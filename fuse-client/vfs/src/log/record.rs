@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use heliofs_proto::v1;
 use meta_client::SessionState;
+use prost::Message;
 
+use crate::buffer::shared::commits::Commit;
 use crate::buffer::shared::facts::Facts;
 use crate::buffer::shared::index::Run;
 use crate::deferred::log::{Bounds, Logged};
@@ -16,8 +18,22 @@ pub(super) struct Envelope {
     pub(super) id: u64,
     #[prost(uint64, tag = "2")]
     pub(super) version: u64,
-    #[prost(oneof = "Record", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Record", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub(super) record: Option<Record>,
+}
+
+impl Envelope {
+    /// Release 0.4.0 takes a log with an unknown kind of record for damaged. A newer kind therefore
+    /// follows a run of no file, which that release ignores. Of the two, protobuf keeps the last
+    /// one that the reader knows.
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.encoded_len() + 2);
+        if matches!(self.record, Some(Record::Commit(_))) {
+            Record::Run(Run::default()).encode(&mut bytes);
+        }
+        self.encode(&mut bytes).expect("a vector grows");
+        bytes
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -50,6 +66,9 @@ pub(crate) enum Record {
     LostName(LostName),
     #[prost(message, tag = "13")]
     Uncreated(Uncreated),
+    /// A commit that runs refer to. Every client has these.
+    #[prost(message, tag = "14")]
+    Commit(Commit),
 }
 
 /// A file handle of the kernel.

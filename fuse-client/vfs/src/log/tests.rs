@@ -89,3 +89,29 @@ fn a_successor_can_raise_the_sequence_of_a_dead_worker() {
     set_sequence_in(&file, 8).unwrap();
     assert_eq!(read(&file).unwrap().last_sequence, 8);
 }
+
+#[test]
+fn a_successor_can_replace_a_record_of_a_dead_worker() {
+    let (log, file) = Log::create().unwrap();
+    let (first, _second) = (log.add(record(1)), log.add(record(2)));
+    replace_in(&file, first.id(), record(300)).unwrap();
+    assert_eq!(numbers(&file), [300, 2]);
+}
+
+#[test]
+fn release_0_4_reads_a_commit_as_a_run_of_no_file() {
+    #[derive(Clone, PartialEq, prost::Message)]
+    struct Released {
+        #[prost(oneof = "Record", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+        record: Option<Record>,
+    }
+    let envelope = Envelope {
+        id: 1,
+        version: 1,
+        record: Some(Record::Commit(Default::default())),
+    };
+    let bytes = envelope.to_bytes();
+    assert_eq!(Envelope::decode(&bytes[..]).unwrap(), envelope);
+    let released = Released::decode(&bytes[..]).unwrap().record;
+    assert!(matches!(released, Some(Record::Run(run)) if run.file == 0));
+}

@@ -7,7 +7,8 @@ use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, INLINE_BYTES_MAX};
 use super::Unflushed;
 use crate::buffer::batches::{Batches, OverdueCommit, Upload};
 use crate::buffer::pieces::{Frame, SentPiece};
-use crate::buffer::shared::facts::{SentAppends, Stamp};
+use crate::buffer::shared::commits::CommitEntry;
+use crate::buffer::shared::facts::Stamp;
 use crate::buffer::tail::End;
 use crate::staging::StagedRecord;
 
@@ -104,10 +105,23 @@ impl Unflushed {
         self.batches.take_back(first, &mut self.pieces);
     }
 
-    /// A commit of the bytes before `to` is about to be sent.
-    pub(crate) fn sending(&mut self, to: u64, appends: Option<SentAppends>) {
+    /// `commit` is about to be sent with these pieces, by batch, which end at `to`.
+    pub(crate) fn sending(
+        &mut self,
+        commit: &Arc<CommitEntry>,
+        batches: &[(u64, Vec<SentPiece>)],
+        to: u64,
+    ) {
         self.pieces.tail.sent(to);
-        self.sent = appends;
+        self.pieces.send_in(commit, batches);
+    }
+
+    /// `commit` is about to be sent with only the attributes. A commit of data that is still in
+    /// doubt has them too, and stays the one that counts.
+    pub(crate) fn sending_attributes(&mut self, commit: &Arc<CommitEntry>) {
+        if !self.is_in_doubt() {
+            self.pieces.send_in(commit, &[]);
+        }
     }
 
     /// Whether a commit has had no reply, and may still take effect.
@@ -120,7 +134,7 @@ impl Unflushed {
         !self.is_empty() && !self.is_in_doubt() && self.deferral.queued().is_none()
     }
 
-    /// That commit, which has only appends, has timed out.
+    /// The commit in doubt has timed out.
     pub(crate) fn timed_out(&mut self, commit: OverdueCommit) {
         if !self.is_empty() && self.is_in_doubt() {
             self.batches.overdue = Some(Box::new(commit));

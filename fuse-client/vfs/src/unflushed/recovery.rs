@@ -15,8 +15,6 @@ pub(crate) struct Reopening {
     pub(crate) end: Option<End>,
     /// What the data builds on from now on.
     pub(crate) base: Base,
-    /// The commit of appends that was in flight has taken effect.
-    pub(crate) has_appended: bool,
 }
 
 impl Unflushed {
@@ -48,7 +46,6 @@ impl Unflushed {
             is_tentative: self.last_write.is_tentative,
             is_fenced: self.last_write.is_fenced,
             truncating_to: self.truncating_to,
-            sent: self.sent,
             is_staged: self.staged.has_records(),
             is_all_staged: self.staged.is_complete,
             is_held_back: self.deferral.is_held_back(),
@@ -61,9 +58,6 @@ impl Unflushed {
     pub(crate) fn inherit(&mut self, pieces: Pieces, found: &Reopening, now: Instant) {
         let facts = pieces.facts().unwrap_or_default();
         self.pieces.cover_with(pieces);
-        if let Some(sent) = facts.sent.filter(|_| found.has_appended) {
-            self.pieces.drop_committed(0..sent.to);
-        }
         // The call has failed, so it may or may not have taken effect, but not by half.
         if let Some(end) = found.end.filter(|it| facts.truncating_to == Some(it.size)) {
             self.pieces.cut(end.size..u64::MAX);

@@ -1,5 +1,6 @@
 //! Tells a caller what became of a mutation after its deadline.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::v1;
@@ -7,10 +8,10 @@ use heliofs_proto::v1::request::Body;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::Session;
 use super::calls::mutated;
 use super::shared::wake;
 use super::state::Outcome;
+use super::{CommandRecorder, Session};
 use crate::error::ClientError;
 
 /// The reply to a mutation whose deadline has passed.
@@ -51,6 +52,18 @@ impl Session {
         op: v1::command::Op,
         overdue: &mut Option<OverdueReply>,
     ) -> Result<v1::Reply, ClientError> {
+        self.mutate_recorded(caller, op, None, overdue).await
+    }
+
+    /// Like [`Session::mutate_tracked`], and tells `recorder` what becomes of the command.
+    #[doc(hidden)]
+    pub async fn mutate_recorded(
+        &self,
+        caller: v1::Caller,
+        op: v1::command::Op,
+        recorder: Option<Arc<dyn CommandRecorder>>,
+        overdue: &mut Option<OverdueReply>,
+    ) -> Result<v1::Reply, ClientError> {
         let body = Body::Command(v1::Command {
             caller: Some(caller),
             op: Some(op),
@@ -60,6 +73,7 @@ impl Session {
         let outcome = {
             let mut state = self.shared().state.lock();
             let id = state.submit(body, Some(waiter), Instant::now())?;
+            state.record_command(id, recorder);
             let outcome = state.track(id);
             wake(state);
             outcome

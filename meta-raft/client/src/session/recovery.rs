@@ -6,7 +6,9 @@
 
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::request::Body;
 
+use super::calls::mutated;
 use super::transfer::Start;
 use super::{Session, SessionState};
 use crate::error::{AttachError, ClientError, ClusterError};
@@ -28,6 +30,24 @@ pub trait Recorder: Send {
     /// unanswered requests. A lock is added before its caller hears of the grant, and is removed
     /// before the leader hears of the unlock.
     fn locks(&mut self, of: &v1::Lock, locks: Vec<v1::Lock>);
+}
+
+/// Keeps the state of one command where it outlives the process, so that [`Session::probe`] is
+/// needed only while the cluster still has the reply. Like a [`Recorder`], it is called under the
+/// session's mutex.
+#[doc(hidden)]
+pub trait CommandRecorder: Send + Sync {
+    /// The command is about to be sent under this sequence. An earlier one has had no effect.
+    fn sending(&self, session: u64, sequence: u64);
+
+    /// The command has this reply, which no other command has acknowledged yet. It is also called
+    /// after the caller's deadline.
+    fn replied(&self, reply: &v1::Reply);
+}
+
+/// A command that changes nothing, and that every token with write access may send.
+fn nothing() -> Op {
+    Op::SegmentsAllocate(v1::SegmentsAllocate::default())
 }
 
 /// The mount's crash recovery uses these. They are not a stable API.
@@ -65,6 +85,29 @@ impl Session {
         }
     }
 
+    /// Sends an empty command under a `sequence` of the dead process. If the original has taken
+    /// effect and is not acknowledged, the result is its reply. Otherwise it is `None` or a
+    /// rejection, and the original cannot take effect any more.
+    ///
+    /// It must come before any other command of this process, which would acknowledge that reply.
+    ///
+    /// Errors: the session has ended, or the leader does not respond.
+    pub async fn probe(&self, sequence: u64) -> Result<Option<v1::Reply>, ClientError> {
+        let (_, answer) = self.shared().submit(Body::Command(v1::Command {
+            caller: Some(v1::Caller::default()),
+            op: Some(nothing()),
+            sequence,
+            ..Default::default()
+        }))?;
+        let response = self.shared().wait(answer).await?;
+        if response.leased.is_empty() {
+            mutated(response).map(Some)
+        } else {
+            // Another client's delegation was in the way of the original.
+            Ok(None)
+        }
+    }
+
     /// Returns once each command of the dead process has taken effect or never will. Until
     /// [`Session::confirm_takeover`], another crash would recover from the same records, so
     /// `record_sequence` has to add each new sequence to them.
@@ -76,9 +119,8 @@ impl Session {
     ) -> Result<(), ClientError> {
         self.shared().state.lock().record_sequence = Some(record_sequence);
         // Every command acknowledges the sequences before it, which the state machine rejects from
-        // then on. This one changes nothing else, and every token that can write may send it.
-        let nothing = Op::SegmentsAllocate(v1::SegmentsAllocate::default());
-        let reply = self.mutate_raw(v1::Caller::default(), nothing).await;
+        // then on.
+        let reply = self.mutate_raw(v1::Caller::default(), nothing()).await;
         reply.map(drop)
     }
 }

@@ -32,7 +32,7 @@ use super::opens::{Need, Opens, Ticket};
 use super::pulse::Pulse;
 use super::read_leases::ReadLeases;
 use super::window::Window;
-use super::{Recalled, Recorder, SessionOptions};
+use super::{CommandRecorder, Recalled, Recorder, SessionOptions};
 use crate::error::ClientError;
 
 /// What a waiting caller gets.
@@ -75,6 +75,7 @@ struct Pending {
     /// Gets a mutation's outcome once `caller` has timed out. Dropping it unused says that the
     /// mutation has had no effect.
     overdue: Option<watch::Sender<Option<Outcome>>>,
+    recorder: Option<Arc<dyn CommandRecorder>>,
     submitted: Instant,
     /// Blocking locks wait without bound.
     bounded: bool,
@@ -266,6 +267,7 @@ impl State {
             wish: Wish::Nothing,
             caller,
             overdue: None,
+            recorder: None,
             submitted: now,
             bounded,
             given_up: false,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Held, Sent};
+use crate::buffer::shared::commits::CommitEntry;
 use crate::buffer::shared::heap::{Block, Heap};
 use crate::buffer::shared::index::{FileIndex, RunEntry};
 
@@ -209,6 +210,13 @@ impl Piece {
             sent,
         };
         held
+    }
+
+    /// Tells the next worker that the bytes are part of `commit`.
+    pub(super) fn send_in(&mut self, commit: &CommitEntry) {
+        if let Some(entry) = &mut self.entry {
+            entry.send_in(commit);
+        }
     }
 
     /// Leaves the bytes to their staged record, if that is written.

@@ -1,11 +1,13 @@
 //! Keeps a file's pieces in the log, and turns those of a crashed worker into pieces again.
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use super::Pieces;
 use super::piece::Piece;
+use super::{Pieces, SentPiece};
 use crate::buffer::shared::SharedBuffer;
-use crate::buffer::shared::facts::Facts;
+use crate::buffer::shared::commits::CommitEntry;
+use crate::buffer::shared::facts::{Doubt, Facts};
 use crate::buffer::shared::heap::Contents;
 use crate::buffer::shared::index::{FileIndex, Found};
 
@@ -31,23 +33,41 @@ impl Pieces {
             self.index.take_if(|index| index.committed.is_empty());
         }
         let end = self.end();
-        // Appends whose commit is in flight may move only if the next worker can learn its outcome.
-        let is_in_doubt = self.tail.is_unanswered();
-        let sent = facts
-            .sent
-            .filter(|_| is_in_doubt && self.appended_at().is_some());
-        let appended_from = self.tail.from.filter(|_| !is_in_doubt || sent.is_some());
         let Some(index) = &mut self.index else {
             return;
         };
+        let is_in_doubt = self.tail.is_unanswered();
+        let commit = index.commit.as_ref().filter(|_| is_in_doubt);
+        let doubt = commit.map(|commit| Doubt {
+            commit: commit.id(),
+            appended_from: self.tail.from,
+        });
         index.publish(Facts {
-            sent,
+            doubt,
             origin: index.origin,
             end,
-            appended_from,
+            appended_from: self.tail.from.filter(|_| !is_in_doubt),
             is_shared: self.tail.is_shared,
             ..facts
         });
+    }
+
+    /// Tells the next worker that `commit` has these pieces, by batch. What was written over them
+    /// since they were sealed is not in it.
+    pub(crate) fn send_in(&mut self, commit: &Arc<CommitEntry>, batches: &[(u64, Vec<SentPiece>)]) {
+        let Some(index) = &mut self.index else {
+            return;
+        };
+        // The former commit goes first, because it must not be judged by a part of its runs.
+        index.commit = Some(commit.clone());
+        for (batch, pieces) in batches {
+            for sent in pieces {
+                let buffered = self.map.range_mut(sent.offset..sent.end());
+                for (_, piece) in buffered.filter(|(_, it)| it.batch() == Some(*batch)) {
+                    piece.send_in(commit);
+                }
+            }
+        }
     }
 
     /// Changes the facts of data that is not taken over yet.
@@ -79,7 +99,14 @@ impl Pieces {
         found: &Found,
         contents: &Contents,
     ) -> Self {
-        let facts = found.facts;
+        let facts = Facts {
+            // The ID means nothing in this worker's log.
+            doubt: None,
+            // Nobody can learn that commit's outcome, so the data must not cover a later change.
+            is_late: found.facts.is_late || found.facts.unrecorded_commit.is_some(),
+            unrecorded_commit: None,
+            ..found.facts
+        };
         index.origin = facts.origin;
         for range in &found.committed {
             index.enter_committed(range.clone());
@@ -111,10 +138,12 @@ impl Pieces {
         (self.tail.from, self.tail.is_shared) = (facts.appended_from, facts.is_shared);
     }
 
-    /// Drops the bytes in `range`, which a crashed worker has committed. Later appends still move.
-    pub(crate) fn drop_committed(&mut self, range: Range<u64>) {
-        let appended_from = self.tail.from;
+    /// Drops inherited bytes that the crashed worker has committed. Staged records, which have the
+    /// same bytes or older ones, must not take their place.
+    pub(in crate::buffer) fn drop_committed(&mut self, range: Range<u64>) {
+        if let Some(index) = &mut self.index {
+            index.enter_committed(range.clone());
+        }
         self.cut(range);
-        self.tail.from = appended_from;
     }
 }

@@ -20,18 +20,16 @@ pub(crate) struct Stamp {
     pub(crate) revoked_to: u64,
 }
 
-/// A commit of appends, which takes effect only at the end of one version of the file.
+/// A commit of the file's data whose reply the buffer does not reflect yet.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct SentAppends {
-    /// The `data_seq` of that version.
+pub(crate) struct Doubt {
+    /// The ID of the entry with its [`super::commits::Commit`].
     #[prost(uint64, tag = "1")]
-    pub(crate) over: u64,
-    /// The end of the bytes in the commit.
-    #[prost(uint64, tag = "2")]
-    pub(crate) to: u64,
-    /// A segment that the commit names, or 0 if all of it is inline.
-    #[prost(uint64, tag = "3")]
-    pub(crate) segment: u64,
+    pub(crate) commit: u64,
+    /// What [`Facts::appended_from`] is once the outcome is known. Until then the appends must keep
+    /// their offsets, or they could be stored twice.
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) appended_from: Option<u64>,
 }
 
 /// A copy of the state of [`crate::unflushed::Unflushed`], which explains most of the fields.
@@ -72,8 +70,9 @@ pub(crate) struct Facts {
     pub(crate) is_fenced: bool,
     #[prost(uint64, optional, tag = "16")]
     pub(crate) truncating_to: Option<u64>,
+    /// Only release 0.4.0 sets this, while a commit of appends has no reply.
     #[prost(message, optional, tag = "17")]
-    pub(crate) sent: Option<SentAppends>,
+    pub(crate) unrecorded_commit: Option<()>,
     /// The file has staged records.
     #[prost(bool, tag = "18")]
     pub(crate) is_staged: bool,
@@ -90,6 +89,8 @@ pub(crate) struct Facts {
     pub(crate) is_committed: bool,
     #[prost(message, optional, tag = "23")]
     pub(crate) attributes: Option<v1::BufferedAttributes>,
+    #[prost(message, optional, tag = "24")]
+    pub(crate) doubt: Option<Doubt>,
 }
 
 impl Facts {

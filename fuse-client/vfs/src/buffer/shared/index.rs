@@ -5,7 +5,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::facts::Facts;
+use super::commits::CommitEntry;
+use super::facts::{Doubt, Facts};
 use super::heap::Heap;
 use crate::log::{Entry, Log, Record};
 
@@ -26,6 +27,9 @@ pub(crate) struct Run {
     /// The bytes are committed, and an older staged record must not replace them.
     #[prost(bool, tag = "5")]
     is_committed: bool,
+    /// The ID of the entry of the last commit that had these bytes, or 0. They no longer change.
+    #[prost(uint64, tag = "6")]
+    commit: u64,
 }
 
 /// One dirty file in the log. The next worker ignores it until it is published.
@@ -38,6 +42,8 @@ pub(in crate::buffer) struct FileIndex {
     published: Option<Facts>,
     /// The ranges that were committed over the bytes of staged records.
     pub(in crate::buffer) committed: Vec<RunEntry>,
+    /// The file's last commit. It comes after `entry`, so that it outlasts the facts.
+    pub(in crate::buffer) commit: Option<Arc<CommitEntry>>,
 }
 
 impl FileIndex {
@@ -48,6 +54,7 @@ impl FileIndex {
             origin: 0,
             published: None,
             committed: Vec::new(),
+            commit: None,
         }
     }
 
@@ -143,6 +150,12 @@ impl RunEntry {
         self.entry.set(Record::Run(self.run));
     }
 
+    /// The bytes are part of `commit`.
+    pub(in crate::buffer) fn send_in(&mut self, commit: &CommitEntry) {
+        self.run.commit = commit.id();
+        self.entry.set(Record::Run(self.run));
+    }
+
     /// The run ends after `at` bytes. The result describes the `rest`.
     pub(in crate::buffer) fn split_off(&mut self, at: usize, rest: &[u8]) -> Self {
         let run = Run {
@@ -158,6 +171,15 @@ impl RunEntry {
     }
 }
 
+/// What a crashed worker may have committed of a file.
+#[derive(Debug)]
+pub(crate) struct InFlight {
+    pub(super) ino: u64,
+    pub(super) doubt: Option<Doubt>,
+    /// File ranges, each with the ID of the commit that had its bytes.
+    pub(super) runs: Vec<(u64, Range<u64>)>,
+}
+
 /// A dirty file as the next worker finds it.
 #[derive(Debug)]
 pub(crate) struct Found {
@@ -166,6 +188,8 @@ pub(crate) struct Found {
     pub(in crate::buffer) runs: Vec<(u64, Range<u64>)>,
     /// See [`FileIndex::enter_committed`].
     pub(in crate::buffer) committed: Vec<Range<u64>>,
+    /// See [`InFlight::runs`].
+    sent: Vec<(u64, Range<u64>)>,
     /// Some of its bytes have died with the worker.
     lacks_bytes: bool,
 }
@@ -176,12 +200,16 @@ impl Found {
             facts,
             runs: Vec::new(),
             committed: Vec::new(),
+            sent: Vec::new(),
             lacks_bytes: false,
         }
     }
 
     pub(crate) fn add(&mut self, run: Run) {
         let range = run.range(self.facts.origin);
+        if run.commit != 0 {
+            self.sent.push((run.commit, range.clone()));
+        }
         match run.address {
             _ if run.is_committed => self.committed.push(range),
             Some(start) => {
@@ -189,6 +217,14 @@ impl Found {
                 self.runs.push((range.start, place));
             }
             None => self.lacks_bytes = true,
+        }
+    }
+
+    pub(crate) fn in_flight(&self) -> InFlight {
+        InFlight {
+            ino: self.facts.ino,
+            doubt: self.facts.doubt,
+            runs: self.sent.clone(),
         }
     }
 

@@ -98,9 +98,12 @@ impl Data {
             uid: Some(attributes.user),
             ..v1::FileCommit::default()
         };
-        let build = || v1::Commit {
-            files: vec![file],
-            segments: Vec::new(),
+        let build = |entry: &_| {
+            inode.state().data.sending_attributes(entry);
+            v1::Commit {
+                files: vec![file],
+                segments: Vec::new(),
+            }
         };
         let (reply, _) = self.outbox.commit(&[inode.ino], build, &mut None).await?;
         if reply.error() != FsError::None {

@@ -23,7 +23,7 @@ use super::conflict::Refused;
 use super::upload::{Sealing, uploaded};
 use crate::buffer::batches::Upload;
 use crate::buffer::pieces::{Frame, SentPiece};
-use crate::buffer::shared::facts::SentAppends;
+use crate::buffer::shared::commits::CommitEntry;
 use crate::buffer::stored::Stored;
 use crate::buffer::tail::{End, Shift};
 use crate::cause::Overtaken;
@@ -451,11 +451,11 @@ impl Data {
         }
         let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
         let generation = self.cx.generation();
-        let build = || v1::Commit {
+        let build = |entry: &_| v1::Commit {
             files: group
                 .files
                 .iter_mut()
-                .map(|file| self.file_commit(file))
+                .map(|file| self.file_commit(file, entry))
                 .collect(),
             segments: group.segments.clone(),
         };
@@ -533,7 +533,7 @@ impl Data {
         again
     }
 
-    fn file_commit(&self, file: &mut FilePart<'_>) -> v1::FileCommit {
+    fn file_commit(&self, file: &mut FilePart<'_>, entry: &Arc<CommitEntry>) -> v1::FileCommit {
         let leased = self.cx.session().owes_write_lease(Ino(file.inode.ino));
         file.extents.sort_unstable_by_key(|extent| extent.offset);
         let inode = file.inode;
@@ -545,12 +545,7 @@ impl Data {
         }
         let end = file.extents.last().map_or(0, |it| it.offset + it.length);
         let at_end = file.attempts.condition();
-        let appends = at_end.map(|over| SentAppends {
-            over,
-            to: end,
-            segment: file.extents.iter().map(|it| it.segment).max().unwrap_or(0),
-        });
-        state.data.sending(end, appends);
+        state.data.sending(entry, &file.pieces, end);
         let base = state.data.condition(leased).filter(|_| at_end.is_none());
         v1::FileCommit {
             ino: file.inode.ino,

@@ -1,24 +1,23 @@
 //! Turns the write buffer of a crashed worker into dirty data of this one.
 //!
-//! A commit that was in flight is repeated, as after a timeout. Only appends and truncations need
-//! to know the outcome.
+//! What that worker's last commits have stored is gone by then, unless their outcome has been lost
+//! with the session. The data then commits only to a file that no other client has changed.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
-use heliofs_proto::ids::{Ino, MountId};
-use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, IN_FLIGHT_MAX};
-use heliofs_proto::v1;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::IN_FLIGHT_MAX;
 use meta_client::{ClientError, Session};
 
 use super::resume::{Recovery, Reopened, reopen};
 use crate::base::Base;
 use crate::buffer::fence::Fence;
-use crate::buffer::pieces::{Pieces, Seen};
+use crate::buffer::pieces::Pieces;
 use crate::buffer::shared::SharedBuffer;
-use crate::buffer::shared::facts::{Facts, SentAppends};
+use crate::buffer::shared::facts::Facts;
 use crate::buffer::tail::End;
 use crate::cause::Overtaken;
 use crate::coherence::Coherence;
@@ -125,68 +124,15 @@ impl Recovery {
             }
             found => found?,
         };
-        let sent = self.inherited_facts(ino).and_then(|facts| facts.sent);
-        let has_appended = match sent.zip(found.as_ref()) {
-            Some((sent, (opened, _))) => self.has_appended(ino, sent, opened).await?,
-            None => false,
-        };
         let inode = coherence.inodes.acquire(ino);
         let _changing = inode.changing.lock().await;
-        self.resume_inherited(&inode, &found, has_appended).await;
+        self.resume_inherited(&inode, &found).await;
         self.release(&inode, &found);
         Ok(())
     }
 
-    /// Whether the commit that was in flight has taken effect. If other clients have changed the
-    /// file since, it counts only if the file still shows it: a repeated line is better than none.
-    async fn has_appended(
-        &self,
-        ino: u64,
-        sent: SentAppends,
-        opened: &v1::Opened,
-    ) -> Result<bool, ClientError> {
-        let session = self.data.cx.session();
-        if let Some(is_applied) = outcome_by_version(sent, opened, session.mount()) {
-            return Ok(is_applied);
-        }
-        let mut runs = Vec::new();
-        if let Some(buffer) = self.buffer()
-            && let Some(pieces) = buffer.inherited.lock().get(&ino)
-        {
-            pieces.visit(0..sent.to, |offset, seen| match seen {
-                Seen::Bytes(bytes) if sent.segment == 0 => runs.push((offset, bytes.to_vec())),
-                _ => runs.push((offset, Vec::new())),
-            });
-        }
-        let Some(&(from, _)) = runs.first() else {
-            return Ok(true);
-        };
-        let asked = session.get_extents(Ino(ino), from, sent.to - from, COMMIT_EXTENTS_MAX as u32);
-        let extents = asked.await?.0.extents;
-        if sent.segment != 0 {
-            return Ok(extents.iter().any(|it| it.segment == sent.segment));
-        }
-        let (store, mut stored) = (self.data.store(), Vec::new());
-        for extent in extents {
-            match store.decrypt_inline(extent) {
-                Ok(extent) => stored.extend((extent.offset..).zip(extent.inline_bytes)),
-                Err(error) => tracing::warn!(ino, %error, "appending recovered data again"),
-            }
-        }
-        stored.retain(|(offset, _)| (from..sent.to).contains(offset));
-        let buffered = runs
-            .into_iter()
-            .flat_map(|(offset, bytes)| (offset..).zip(bytes));
-        Ok(buffered.eq(stored))
-    }
-
     /// Puts a file's inherited data, if any, over its staged data. The caller holds `changing`.
-    pub(super) async fn resume_inherited(
-        &self,
-        inode: &Arc<Inode>,
-        found: &Reopened,
-        has_appended: bool,
-    ) {
+    pub(super) async fn resume_inherited(&self, inode: &Arc<Inode>, found: &Reopened) {
         let (data, ino) = (&self.data, inode.ino);
         let inherited = self
             .buffer()
@@ -206,7 +152,7 @@ impl Recovery {
             }
             return;
         }
-        if !self.put_inherited(inode, (facts, inherited), found, has_appended) {
+        if !self.put_inherited(inode, (facts, inherited), found) {
             data.settle(inode);
             return;
         }
@@ -253,7 +199,6 @@ impl Recovery {
         inode: &Inode,
         (facts, pieces): (Facts, Pieces),
         found: &Reopened,
-        has_appended: bool,
     ) -> bool {
         let now = found
             .as_ref()
@@ -264,7 +209,6 @@ impl Recovery {
                 Some((attr, at)) if !self.is_conditional(facts) => Base::of(&attr, at),
                 _ => base_of(facts, found),
             },
-            has_appended,
         };
         let mut state = inode.state();
         state.size_hint = reopening.end.map_or(0, |end| end.size);
@@ -310,62 +254,5 @@ fn base_of(facts: Facts, found: &Reopened) -> Base {
             Base::of(&attr, *at)
         }
         _ => facts.base(),
-    }
-}
-
-/// Whether `mount` has committed these appends, if the file's version tells that.
-fn outcome_by_version(sent: SentAppends, opened: &v1::Opened, mount: MountId) -> Option<bool> {
-    let data_seq = opened.attr?.data_seq;
-    if data_seq <= sent.over {
-        return Some(false);
-    }
-    let version = opened.version?;
-    if data_seq > version.last_by_others(mount) {
-        return Some(true);
-    }
-    // All changes since are those of one other client.
-    (version.mount != mount.0 && version.others_seq <= sent.over).then_some(false)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_version_tells_the_outcome_of_appends_unless_several_clients_changed_the_file() {
-        let (ours, theirs) = (1, 2);
-        let outcome = |data_seq, (mount, seq, others_seq)| {
-            let sent = SentAppends {
-                over: 10,
-                to: 100,
-                segment: 0,
-            };
-            let opened = v1::Opened {
-                attr: Some(v1::Attr {
-                    data_seq,
-                    ..v1::Attr::default()
-                }),
-                version: Some(v1::Version {
-                    seq,
-                    mount,
-                    others_seq,
-                }),
-                ..v1::Opened::default()
-            };
-            outcome_by_version(sent, &opened, MountId(ours))
-        };
-        assert_eq!(
-            outcome(10, (ours, 12, 0)),
-            Some(false),
-            "only a time was set"
-        );
-        assert_eq!(outcome(11, (ours, 11, 10)), Some(true));
-        assert_eq!(outcome(12, (theirs, 12, 10)), Some(false));
-        assert_eq!(outcome(12, (theirs, 12, 11)), None);
-        assert_eq!(
-            outcome(11, (ours, 12, 11)),
-            None,
-            "we set a time after their write"
-        );
     }
 }

@@ -139,7 +139,7 @@ impl Recovery {
             staging.remove(&Vec::from_iter(
                 records.into_iter().map(|(_, record)| record),
             ));
-            self.resume_inherited(&inode, &found, false).await;
+            self.resume_inherited(&inode, &found).await;
             self.release(&inode, &found);
             return Ok(());
         }
@@ -168,7 +168,7 @@ impl Recovery {
             Ok(base) => self.keep_staged(&inode, base, &found),
             Err(why) => self.data.give_over(&inode, why),
         }
-        self.resume_inherited(&inode, &found, false).await;
+        self.resume_inherited(&inode, &found).await;
         self.release(&inode, &found);
         Ok(())
     }

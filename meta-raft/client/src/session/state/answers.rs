@@ -49,7 +49,7 @@ impl State {
         if let Some(waiter) = pending.wakes {
             self.asked(waiter);
         }
-        if !response.leased.is_empty() {
+        if !response.leased.is_empty() && !self.is_probe(&pending) {
             self.ask_again(pending, response.leased, now);
             return false;
         }
@@ -68,6 +68,9 @@ impl State {
             Body::Command(command) => {
                 self.window.resolve(command.sequence);
                 if let Some(v1::response::Body::Reply(reply)) = &response.body {
+                    if let Some(recorder) = &pending.recorder {
+                        recorder.replied(reply);
+                    }
                     self.saw(reply.position);
                     session_gone |= reply.error() == FsError::SessionGone;
                     if let Some(ino) = created_file(command, reply) {

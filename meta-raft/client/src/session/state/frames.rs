@@ -108,8 +108,14 @@ impl State {
                 if let Some(record) = &self.record_sequence {
                     record(command.sequence);
                 }
+                if let Some(recorder) = &pending.recorder {
+                    recorder.sending(self.welcome.session, command.sequence);
+                }
             }
-            command.acknowledged_below = self.window.acknowledged_below();
+            // A probe is below the window. It must leave the replies that other probes ask for.
+            if command.sequence >= self.window.acknowledged_below() {
+                command.acknowledged_below = self.window.acknowledged_below();
+            }
             command.mount = self.mount.0;
             // The leader decides. A file that is closed, and has no data to be stored, needs no hold.
             for create in creates(command) {

@@ -6,11 +6,11 @@ use heliofs_proto::ids::MountId;
 use heliofs_proto::limits::IN_FLIGHT_MAX;
 use heliofs_proto::v1;
 
-use super::{Phase, State, same_owner};
-use crate::session::Recorder;
+use super::{Pending, Phase, State, same_owner};
 use crate::session::holds::{COVERED, Hold};
 use crate::session::transfer::{SessionState, Start};
 use crate::session::window::Window;
+use crate::session::{CommandRecorder, Recorder};
 
 impl State {
     pub(in crate::session) fn has_locks(&self, ino: u64) -> bool {
@@ -33,6 +33,23 @@ impl State {
             self.record_locks(&owner);
         }
         self.record_identity();
+    }
+
+    /// Tells `recorder` what becomes of the mutation `id`, which has not been sent yet.
+    pub(in crate::session) fn record_command(
+        &mut self,
+        id: u64,
+        recorder: Option<Arc<dyn CommandRecorder>>,
+    ) {
+        if let Some(pending) = self.pending.get_mut(&id) {
+            pending.recorder = recorder;
+        }
+    }
+
+    /// Whether the request asks for the outcome of a crashed process's command.
+    pub(super) fn is_probe(&self, pending: &Pending) -> bool {
+        let sequence = pending.sequence();
+        sequence.is_some_and(|it| it < self.window.acknowledged_below())
     }
 
     pub(super) fn record_identity(&mut self) {

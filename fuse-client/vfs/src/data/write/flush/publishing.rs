@@ -85,9 +85,9 @@ impl Data {
         rename: v1::Change,
     ) -> FsResult<Option<Changed>> {
         let (inode, generation) = (whole.part.inode, self.cx.generation());
-        let build = || {
+        let build = |entry: &_| {
             let commit = v1::Change {
-                op: Some(change::Op::Commit(self.file_commit(&mut whole.part))),
+                op: Some(change::Op::Commit(self.file_commit(&mut whole.part, entry))),
                 accepts_terms: true,
                 ..v1::Change::default()
             };
