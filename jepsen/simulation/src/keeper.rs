@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Cluster;
 use crate::disk::Folder;
 use crate::mount::{Attached, Mount};
+use crate::options::Options;
 use crate::variant::Variant;
 
 /// The number of the transition before which the worker crashes. A process runs one schedule.
@@ -39,7 +40,7 @@ struct Remains {
 /// See the module.
 pub(crate) struct Keeper {
     cluster: Arc<Cluster>,
-    defers: bool,
+    options: Options,
     generation: u64,
     pub(crate) worker: Mount,
     kill: Arc<dyn Fn() + Send + Sync>,
@@ -51,19 +52,19 @@ pub(crate) struct Keeper {
 impl Keeper {
     pub(crate) async fn start(
         cluster: &Arc<Cluster>,
-        defers: bool,
+        options: Options,
         folder: Option<Folder>,
     ) -> anyhow::Result<Self> {
-        let attached = Attached::new(cluster, "kept".to_owned(), Some(defers)).await?;
+        let attached = Attached::new(cluster, "kept".to_owned(), options).await?;
         let shared = attached.coherence.share_state()?;
-        let (worker, staged) = attached.serve(cluster, folder, 0, Some(defers))?;
+        let (worker, staged) = attached.serve(cluster, folder, 0)?;
         worker.fs.resume(staged).await?;
-        Ok(Self::keep(cluster, (defers, 0), worker, shared))
+        Ok(Self::keep(cluster, (options, 0), worker, shared))
     }
 
     fn keep(
         cluster: &Arc<Cluster>,
-        (defers, generation): (bool, u64),
+        (options, generation): (Options, u64),
         worker: Mount,
         shared: SharedState,
     ) -> Self {
@@ -96,7 +97,7 @@ impl Keeper {
             .observe_transitions(Box::new(observer));
         Self {
             cluster: cluster.clone(),
-            defers,
+            options,
             generation,
             worker,
             kill,
@@ -127,7 +128,7 @@ impl Keeper {
     async fn start_successor(&mut self) -> anyhow::Result<()> {
         let remains = self.remains.lock().take().expect("the worker has died");
         let (cluster, generation) = (self.cluster.clone(), self.generation + 1);
-        let mut attached = Attached::new(&cluster, "kept".to_owned(), Some(self.defers)).await?;
+        let mut attached = Attached::new(&cluster, "kept".to_owned(), self.options).await?;
         attached.session.detach().await;
         let (crashed, shared) = attached.coherence.inherit_state(remains.shared)?;
         tokio::time::sleep(KERNEL_CACHES_FOR).await;
@@ -135,9 +136,9 @@ impl Keeper {
         let session = session.ok_or_else(|| anyhow::anyhow!("the session has ended"))?;
         attached.session = session.clone();
         let recovery = Recovery::of(&snapshot, &session).expect("it follows a crash");
-        let (worker, staged) = attached.serve(&cluster, remains.folder, 0, Some(self.defers))?;
+        let (worker, staged) = attached.serve(&cluster, remains.folder, 0)?;
         worker.fs.hand_off().restore(&snapshot, generation);
-        *self = Self::keep(&cluster, (self.defers, generation), worker, shared);
+        *self = Self::keep(&cluster, (self.options, generation), worker, shared);
         if let Some(finished) = self.reply(recovery.finish(&self.worker.fs, staged)).await {
             finished?;
             session.confirm_takeover();

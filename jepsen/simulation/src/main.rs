@@ -1,6 +1,6 @@
 //! `simulate`: the leader's sessions and several mounts in one thread, with simulated time, network, consensus and bucket.
 //!
-//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`], [`keeper`], [`disk`], [`logs`]: the parts
+//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`], [`options`], [`keeper`], [`disk`], [`logs`]: the parts
 //! - [`programs`]: what is done; [`faults`]: what breaks; [`invariants`]: what must hold; [`schedule`]: all of it for one seed
 //! - [`variant`]: rules that are broken on purpose; [`scenes`]: schedules that are written down
 
@@ -14,6 +14,7 @@ mod machine;
 mod mount;
 mod network;
 mod node;
+mod options;
 mod programs;
 mod records;
 mod scenes;
@@ -104,6 +105,7 @@ fn play(cli: &Cli, seed: u64, crash_at: Option<u64>) -> anyhow::Result<Vec<Strin
     if let Some(at) = crash_at {
         keeper::CRASH_AT.get_or_init(|| at);
     }
+    options::SEED.get_or_init(|| seed);
     let scene = cli.scene;
     schedule::run(seed, cli.trace, async move || match scene {
         Some(scene) => scene.play().await,

@@ -26,6 +26,7 @@ use prometheus::Registry;
 use crate::cluster::{Cluster, NODES};
 use crate::disk::Folder;
 use crate::network::Link;
+use crate::options::Options;
 use crate::records::{ENCRYPTION, NAME, VOLUME};
 use crate::variant::Variant;
 
@@ -41,9 +42,6 @@ const ANYBODY: Caller = Caller { pid: 0, ..WALKER };
 
 /// Small, so that short files have several.
 const SEGMENT_BYTES: u64 = 16 << 10;
-
-/// Values of `--inline-max` with which none, some or all of the programs' lengths commit inline.
-const INLINE_MAXES: [u64; 3] = [0, 8 << 10, 128 << 10];
 
 /// See the module.
 pub(crate) struct Mount {
@@ -72,15 +70,14 @@ pub(crate) struct Attached {
     pub(crate) session: Session,
     pub(crate) coherence: Arc<Coherence>,
     link: Arc<Link>,
-    defer_close: bool,
+    options: Options,
 }
 
 impl Attached {
-    /// The seed chooses what is `None`.
     pub(crate) async fn new(
         cluster: &Arc<Cluster>,
         host: String,
-        defer_close: Option<bool>,
+        options: Options,
     ) -> anyhow::Result<Self> {
         let link = Link::new(Arc::clone(cluster));
         let reached = ClusterOptions {
@@ -94,23 +91,28 @@ impl Attached {
         let nodes = meta_client::Cluster::over(Some(link.clone()), peers, token, reached);
         let coherence = Coherence::new(100, 100, 16 << 20);
         coherence.close();
-        let defer_close = defer_close.unwrap_or_else(|| rand::random_ratio(5, 6));
-        let options = SessionOptions {
+        tracing::info!(
+            host,
+            is_default = options == Options::default(),
+            "mounting with {options:?}"
+        );
+        let of_session = SessionOptions {
             volume: NAME.to_owned(),
             mount_point: "/mnt".to_owned(),
             host,
             watcher: Some(coherence.clone()),
-            takes_leases: defer_close,
-            takes_directories: rand::random_ratio(9, 10),
+            takes_leases: options.defer_close,
+            takes_directories: options.takes_directories,
+            op_deadline: options.io_timeout,
             ..Default::default()
         };
-        let session = Session::attach(nodes, options).await?;
-        session.set_inline_max(INLINE_MAXES[rand::random_range(0..INLINE_MAXES.len())]);
+        let session = Session::attach(nodes, of_session).await?;
+        session.set_inline_max(options.inline_max);
         Ok(Self {
             session,
             coherence,
             link,
-            defer_close,
+            options,
         })
     }
 
@@ -120,13 +122,18 @@ impl Attached {
         cluster: &Cluster,
         folder: Option<Folder>,
         upload_bytes_per_second: u64,
-        defer_names: Option<bool>,
     ) -> anyhow::Result<(Mount, Vec<PathBuf>)> {
         let Self {
             session,
             coherence,
             link,
-            defer_close,
+            options:
+                Options {
+                    defer_close,
+                    defer_names,
+                    burst_changes,
+                    ..
+                },
         } = self;
         let wait = Duration::from_millis([1, 20, 200][rand::random_range(0..3)]);
         let slow = ThrottleConfig {
@@ -151,13 +158,12 @@ impl Attached {
             encoder,
             options,
         )?;
-        let defer_names = defer_names.unwrap_or_else(|| rand::random_ratio(5, 6));
         let options = FsOptions {
             segment_bytes: SEGMENT_BYTES,
             compaction: None,
             defer_close,
             defer_names,
-            burst_changes: rand::random_range(0..3),
+            burst_changes,
             ..Default::default()
         };
         let registry = Registry::new();
@@ -207,8 +213,13 @@ impl Mount {
         folder: Option<Folder>,
         upload_bytes_per_second: u64,
     ) -> anyhow::Result<Self> {
-        let attached = Attached::new(cluster, host, folder.as_ref().map(|_| true)).await?;
-        let (mount, staged) = attached.serve(cluster, folder, upload_bytes_per_second, None)?;
+        let options = if folder.is_some() {
+            Options::staging()
+        } else {
+            Options::any()
+        };
+        let attached = Attached::new(cluster, host, options).await?;
+        let (mount, staged) = attached.serve(cluster, folder, upload_bytes_per_second)?;
         mount.fs.resume(staged).await?;
         Ok(mount)
     }

@@ -17,6 +17,7 @@ use crate::disk::{Folder, in_empty_folder};
 use crate::faults::Fault;
 use crate::machine::{elapsed, pause, simulate};
 use crate::mount::Mount;
+use crate::options::keeps_defaults;
 use crate::programs::{Program, Seen, Work};
 use crate::{invariants, logs};
 
@@ -149,7 +150,7 @@ pub(crate) async fn play() {
         Work::Rewrite,
         Work::Checkpoint,
     ];
-    let (harsh, writeback) = (rand::random(), rand::random_ratio(1, 4));
+    let (harsh, writeback) = (rand::random(), !keeps_defaults() && rand::random());
     let mut work = all
         .get(rand::random_range(0..10))
         .map_or(all.into(), |one| vec![*one]);

@@ -39,6 +39,15 @@ fn a_seed_gives_the_same_trace_each_time_and_another_seed_another() {
 }
 
 #[test]
+fn half_of_the_mounts_have_the_default_options() {
+    let trace = |seed: u64| simulate(&["--trace", "--seed", &seed.to_string()]).1;
+    let traces: String = (1..=60).map(trace).collect();
+    let [default, other] =
+        ["is_default=true", "is_default=false"].map(|it| traces.matches(it).count());
+    assert!(default >= other && other > 0, "{default} and {other}");
+}
+
+#[test]
 fn schedules_with_faults_break_no_promise() {
     let (is_valid, said) = simulate(&["--seeds", &seeds(1000), "--jobs", "1"]);
     assert!(is_valid, "{said}");

@@ -12,6 +12,7 @@ use crate::invariants::broken;
 use crate::keeper::Keeper;
 use crate::machine::pause;
 use crate::mount::{File, Mount};
+use crate::options::{Options, keeps_defaults};
 
 const STEPS: u8 = 24;
 
@@ -42,9 +43,13 @@ struct Program {
 }
 
 pub(super) async fn crash(cluster: &Arc<Cluster>, other: &Mount) -> FsResult<()> {
-    let (defers, stages) = [(false, false), (true, false), (true, true)][rand::random_range(0..3)];
-    tracing::info!(defers, stages, "mounting");
-    let keeper = Keeper::start(cluster, defers, stages.then(Folder::patient)).await;
+    let (options, folder) = if keeps_defaults() {
+        (Options::default(), None)
+    } else {
+        let stages: bool = rand::random();
+        (Options::deferred(), stages.then(Folder::patient))
+    };
+    let keeper = Keeper::start(cluster, options, folder).await;
     let mut keeper = keeper.expect("there is a leader in time");
     let mut program = Program::default();
     for number in 1..=STEPS {
