@@ -174,6 +174,8 @@ pub struct Coherence {
     root: OnceLock<u64>,
     /// False for a file system that is used without a mount.
     has_kernel: AtomicBool,
+    /// See [`Self::simulate_mount`].
+    is_simulated: AtomicBool,
     /// Inodes of which the kernel may still know a name that another mount has taken away, and since when.
     unnamed: Mutex<LruCache<u64, Instant>>,
     /// The last time that the cluster asked for everything that is held back; 0: never.
@@ -219,6 +221,7 @@ impl Coherence {
             log: OnceLock::new(),
             root: OnceLock::new(),
             has_kernel: AtomicBool::new(false),
+            is_simulated: AtomicBool::new(false),
             unnamed: Mutex::new(LruCache::new(UNNAMED_MAX)),
             calls: watch::Sender::new(0),
             recalled,
@@ -230,6 +233,17 @@ impl Coherence {
 
     pub(crate) fn log(&self) -> Log {
         self.log.get().cloned().unwrap_or_default()
+    }
+
+    /// Buffers the attributes of new files as a mount does, although there is no kernel.
+    #[doc(hidden)]
+    pub fn simulate_mount(&self) {
+        self.is_simulated.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether programs use the file system through a kernel, which may be a simulated one.
+    pub(crate) fn serves_programs(&self) -> bool {
+        self.is_mounted() || self.is_simulated.load(Ordering::Relaxed)
     }
 
     /// Makes a directory the root of the mount. Only the first call counts.

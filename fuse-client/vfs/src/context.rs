@@ -106,7 +106,7 @@ impl Context {
     pub(crate) fn buffers_attributes(&self) -> bool {
         let options = &self.options;
         let stages = options.staging.as_ref().is_some_and(|it| it.active);
-        !options.defer_close && !options.defer_names && !stages && self.coherence.is_mounted()
+        !options.defer_close && !options.defer_names && !stages && self.coherence.serves_programs()
     }
 
     /// The cache's; to be taken before a question is sent.

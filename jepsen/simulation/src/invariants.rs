@@ -12,7 +12,10 @@
 //! 10. a live writer's closed data is seen and stored: [`closes`], [`histories`], [`blocks`]
 //! 11. a published file is whole: [`published`]
 //! 12. every loss is reported: [`losses`]
+//!
+//! The model has no mode, owner or times. [`attributes`] checks those.
 
+pub(crate) mod attributes;
 pub(crate) mod blocks;
 pub(crate) mod closes;
 pub(crate) mod covering;

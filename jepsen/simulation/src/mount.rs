@@ -52,6 +52,8 @@ pub(crate) struct Mount {
     pub(crate) staging: Option<Arc<Staging>>,
     /// Not with `--dir-sync`.
     pub(crate) defer_names: bool,
+    /// Whether it acknowledges anything before its commit.
+    pub(crate) defers: bool,
     pub(crate) registry: Registry,
     pub(crate) is_dead: Cell<bool>,
     /// One path is walked at a time, as by one thread.
@@ -91,6 +93,7 @@ impl Attached {
         let nodes = meta_client::Cluster::over(Some(link.clone()), peers, token, reached);
         let coherence = Coherence::new(100, 100, 16 << 20);
         coherence.close();
+        coherence.simulate_mount();
         tracing::info!(
             host,
             is_default = options == Options::default(),
@@ -188,6 +191,7 @@ impl Attached {
             bucket,
             staging,
             defer_names,
+            defers: defer_close || defer_names,
             registry,
             is_dead: Cell::new(false),
             walking: Default::default(),
@@ -344,6 +348,11 @@ impl Mount {
             size,
             ..Default::default()
         };
+        self.fs.set_attr(ino, change, ANYBODY).await.map(drop)
+    }
+
+    /// chmod(2), chown(2) or utimensat(2).
+    pub(crate) async fn set_attr(&self, ino: u64, change: AttrChange) -> FsResult<()> {
         self.fs.set_attr(ino, change, ANYBODY).await.map(drop)
     }
 

@@ -1,6 +1,7 @@
 //! What programs do on the mounts, recorded for the same checkers that judge runs of real processes.
 
 pub(crate) mod checkpoint;
+mod extract;
 mod overwrite;
 mod rewrite;
 mod tidy;
@@ -15,7 +16,7 @@ use heliofs_jepsen::stream::{self, Growing};
 use heliofs_jepsen::{Event, History, Kind, Op, publish};
 use heliofs_vfs::{Errno, FsResult};
 
-use crate::invariants::{self, blocks, covering, listings, locks, refusals};
+use crate::invariants::{self, attributes, blocks, covering, listings, locks, refusals};
 use crate::machine::{elapsed, pause};
 use crate::mount::{File, Mount};
 
@@ -41,6 +42,8 @@ pub(crate) struct Seen {
     directories: RefCell<Vec<listings::Directory>>,
     rewritten: RefCell<Vec<blocks::Rewritten>>,
     checkpoints: RefCell<Vec<checkpoint::Checkpoint>>,
+    /// What each file has once its writer has closed it.
+    extracted: RefCell<Vec<Option<attributes::Expected>>>,
     holders: locks::Holders,
     moments: Cell<u64>,
 }
@@ -74,6 +77,7 @@ pub(crate) enum Work {
     Tidy,
     Rewrite,
     Checkpoint,
+    Extract,
 }
 
 /// One program.
@@ -164,6 +168,11 @@ impl Program {
                 let begun = self.seen.checkpoints.borrow().len();
                 self.read_checkpoint(recent(begun as u64)).await
             }
+            (Work::Extract, true) => self.extract().await,
+            (Work::Extract, false) => {
+                let begun = self.seen.extracted.borrow().len();
+                self.stat_extracted(recent(begun as u64) as usize).await
+            }
             (Work::Rewrite, true) => self.rewrite().await,
             (Work::Rewrite, false) => {
                 let made = self.seen.rewritten.borrow().len();
@@ -197,6 +206,10 @@ impl Program {
         let checkpoints = self.seen.checkpoints.borrow().len();
         for number in 0..checkpoints {
             self.read_checkpoint(number as u64).await?;
+        }
+        let extracted = self.seen.extracted.borrow().len();
+        for number in 0..extracted {
+            self.stat_extracted(number).await?;
         }
         if !self.seen.writes.borrow().is_empty() {
             self.read_overwritten().await?;

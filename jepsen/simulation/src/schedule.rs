@@ -149,10 +149,11 @@ pub(crate) async fn play() {
         Work::Tidy,
         Work::Rewrite,
         Work::Checkpoint,
+        Work::Extract,
     ];
     let (harsh, writeback) = (rand::random(), !keeps_defaults() && rand::random());
     let mut work = all
-        .get(rand::random_range(0..10))
+        .get(rand::random_range(0..all.len() + 3))
         .map_or(all.into(), |one| vec![*one]);
     // It stages most.
     work.extend(writeback.then_some(Work::Rewrite));

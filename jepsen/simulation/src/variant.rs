@@ -1,5 +1,5 @@
 //! One rule that is broken on purpose, between the product's parts: the invariants must notice. The names are the model's, but for
-//! `forgetful`, `name-first`, `lost-disk` and `unshared-buffer`.
+//! `forgetful`, `name-first`, `lost-disk`, `lost-attributes` and `unshared-buffer`.
 //!
 //! - [`frames`]: between a mount and the leader; [`log`]: between the leader and the core; [`crate::mount`]: between programs and a mount
 
@@ -64,6 +64,8 @@ pub(crate) enum Variant {
     LostDisk,
     /// The bytes of the write buffer do not outlive the worker.
     UnsharedBuffer,
+    /// A commit ignores the attributes that were buffered with its data.
+    LostAttributes,
     /// A mount that cannot flush returns its delegation 10 seconds after the recall.
     OutageYield,
     /// A stat waits for the holder's flush instead of asking it for the size.

@@ -117,6 +117,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("silent-loss", Some("lost-lock"), "locks"),
         ("lost-disk", None, "blocks"),
         ("unshared-buffer", Some("worker-crash"), "writes"),
+        ("lost-attributes", None, "attributes"),
         ("outage-yield", Some("outage-next-job"), "closes"),
         ("hasty-close", Some("filled-by-both"), "closes"),
         ("hasty-close", Some("slow-link"), "backlog"),

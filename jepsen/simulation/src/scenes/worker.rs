@@ -8,6 +8,7 @@ use heliofs_vfs::{Errno, FsResult};
 use super::any_directory;
 use crate::cluster::Cluster;
 use crate::disk::Folder;
+use crate::invariants::attributes::{Expected, any_change};
 use crate::invariants::broken;
 use crate::keeper::Keeper;
 use crate::machine::pause;
@@ -24,6 +25,7 @@ const LENGTHS: [usize; 3] = [60, 5_000, 20_000];
 struct Known {
     name: String,
     content: Vec<u8>,
+    attributes: Expected,
 }
 
 /// A file, and what the calls that have returned have made of it.
@@ -108,6 +110,7 @@ impl Program {
                 known: Known {
                     name,
                     content: Vec::new(),
+                    attributes: Expected::default(),
                 },
                 wanted: None,
             }));
@@ -123,7 +126,7 @@ impl Program {
             file.known.content.len(),
         );
         let bytes = vec![number; LENGTHS[rand::random_range(0..LENGTHS.len())]];
-        let (call, offset) = (rand::random_range(0..16), rand::random_range(0..=size));
+        let (call, offset) = (rand::random_range(0..20), rand::random_range(0..=size));
         tracing::info!(
             number,
             chosen,
@@ -132,6 +135,9 @@ impl Program {
             length = bytes.len(),
             "calling"
         );
+        if call <= 8 {
+            wanted.attributes.written();
+        }
         match call {
             0..=3 => {
                 let replaced = offset..size.min(offset + bytes.len());
@@ -162,7 +168,12 @@ impl Program {
             }
             // This recalls a delegation.
             14 => drop(other.open(place, &file.known.name, false).await?),
-            _ => pause(0..2_500).await,
+            15 => pause(0..2_500).await,
+            _ => {
+                let change = any_change();
+                wanted.attributes.set(change);
+                mount.set_attr(open.ino, change).await?;
+            }
         }
         Ok(())
     }
@@ -184,6 +195,14 @@ impl Program {
                 mount.fs.sync_fs().await?;
             }
             file.check_content(&other.open_found(found.ino).await?.read_all().await?);
+            let attr = other.fs.get_attr(found.ino).await?.attr;
+            if !file
+                .wanted
+                .as_ref()
+                .is_some_and(|it| it.attributes.admits(&attr))
+            {
+                file.known.attributes.check("the other mount", &attr);
+            }
             if file.is_locked && !found.conflicts(LockKind::Write).await? {
                 broken("locks", format!("{name} has lost its lock"));
             }

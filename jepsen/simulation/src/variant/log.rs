@@ -44,6 +44,11 @@ pub(crate) fn logged(command: &mut v1::Command, state: &mut State) -> Hidden {
                 }
             }
         }
+        (Variant::LostAttributes, Some(Op::Commit(commit))) => {
+            for file in &mut commit.files {
+                file.attributes = None;
+            }
+        }
         (Variant::BySession, _) => command.mount = 0,
         (Variant::SentAgain, Some(Op::Batch(batch))) => batch.id = 0,
         (Variant::Forgetful, _) => {
