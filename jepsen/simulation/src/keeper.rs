@@ -124,9 +124,30 @@ impl Keeper {
         Ok(())
     }
 
+    /// A successor continues the session, and dies before the keeper has its log.
+    async fn fail_to_start(&mut self, previous: &SharedState) -> anyhow::Result<()> {
+        self.generation += 1;
+        let attached = Attached::new(&self.cluster, "kept".to_owned(), self.options).await?;
+        attached.session.detach().await;
+        let (crashed, _) = attached.coherence.inherit_state(SharedState {
+            log: previous.log.try_clone()?,
+            heap: previous.heap.try_clone()?,
+        })?;
+        tokio::time::sleep(KERNEL_CACHES_FOR).await;
+        let _resumed = crashed
+            .resume(&attached.session, true, self.generation)
+            .await?;
+        attached.link.set(false, false);
+        attached.link.reset();
+        Ok(())
+    }
+
     /// Takes the steps of `heliofs mount-worker`. The successor may crash too.
     async fn start_successor(&mut self) -> anyhow::Result<()> {
         let remains = self.remains.lock().take().expect("the worker has died");
+        if rand::random_ratio(1, 3) {
+            self.fail_to_start(&remains.shared).await?;
+        }
         let (cluster, generation) = (self.cluster.clone(), self.generation + 1);
         let mut attached = Attached::new(&cluster, "kept".to_owned(), self.options).await?;
         attached.session.detach().await;

@@ -71,7 +71,7 @@ pub(crate) struct File {
 pub(crate) struct Attached {
     pub(crate) session: Session,
     pub(crate) coherence: Arc<Coherence>,
-    link: Arc<Link>,
+    pub(crate) link: Arc<Link>,
     options: Options,
 }
 

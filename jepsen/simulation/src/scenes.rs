@@ -14,6 +14,7 @@ mod long_open;
 mod missing;
 mod order;
 mod outage;
+mod repeats;
 mod reports;
 mod shared;
 mod space;
@@ -139,6 +140,11 @@ pub(crate) enum Scene {
     CrashAfterSync,
     /// A mount's worker crashes under a random program. Each seed runs once for every transition.
     WorkerCrash,
+    /// A worker crashes before it has the reply to a commit. Another mount has replaced the content,
+    /// or set the mode back.
+    CrashInCommit,
+    /// A commit times out, and another mount replaces the content before its reply arrives.
+    OverdueCommit,
     /// A mount syncs small writes to a log, perhaps without its bucket, and then idles or dies.
     SyncedLog,
     /// A partitioned mount has created several names, and another mount takes one of them.
@@ -243,6 +249,8 @@ impl Scene {
             Self::CrashAfterRemoteRename => crash::after_remote_rename(&a, &b).await,
             Self::CrashAfterSync => crash::after_sync(&a, &b).await,
             Self::WorkerCrash => worker::crash(&cluster, &b).await,
+            Self::CrashInCommit => repeats::play(&cluster, &b, repeats::End::Crash).await,
+            Self::OverdueCommit => repeats::play(&cluster, &b, repeats::End::Timeout).await,
             Self::SyncedLog => appends::synced_log(&cluster, &a, &b).await,
             Self::RejectedName => conflict::rejected_name(&a, &b).await,
             Self::RejectedData => conflict::rejected_data(&a, &b).await,

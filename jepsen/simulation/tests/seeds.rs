@@ -399,6 +399,11 @@ fn a_worker_that_crashes_at_any_transition_loses_nothing() {
 }
 
 #[test]
+fn a_commit_that_was_in_flight_at_a_crash_takes_effect_once() {
+    holds("crash-in-commit", 1000);
+}
+
+#[test]
 fn closed_files_survive_a_crash_after_an_fsync_of_their_directory() {
     holds("crash-after-sync", 100);
 }

@@ -233,7 +233,7 @@ impl Model {
 }
 
 /// The value and the length of each run of equal bytes.
-fn runs(content: &[u8]) -> Vec<(u8, usize)> {
+pub(super) fn runs(content: &[u8]) -> Vec<(u8, usize)> {
     let runs = content.chunk_by(|one, next| one == next);
     runs.map(|run| (run[0], run.len())).collect()
 }
