@@ -404,6 +404,11 @@ fn a_commit_that_was_in_flight_at_a_crash_takes_effect_once() {
 }
 
 #[test]
+fn a_commit_that_has_timed_out_takes_effect_once() {
+    holds("overdue-commit", 500);
+}
+
+#[test]
 fn closed_files_survive_a_crash_after_an_fsync_of_their_directory() {
     holds("crash-after-sync", 100);
 }

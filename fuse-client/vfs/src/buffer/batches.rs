@@ -45,8 +45,7 @@ struct Batch {
     pieces: Vec<SentPiece>,
 }
 
-/// A commit of appends that has timed out. No other commit of the file may begin before it has its
-/// outcome.
+/// A commit that has timed out. No other commit of the file may begin before it has its outcome.
 #[derive(Debug)]
 pub(crate) struct OverdueCommit {
     pub(crate) reply: OverdueReply,

@@ -1,7 +1,7 @@
-//! Learns the outcome of a commit of appends that has timed out, before the file's next commit.
+//! Learns the outcome of a commit that has timed out, before the file's next commit.
 //!
-//! Repeating it blindly would be wrong either way. At the same offsets it could overwrite another
-//! client's appends, and at the new end it could store the data twice.
+//! Repeating it blindly could overwrite what another client has written since, or store appends
+//! twice.
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::v1;
@@ -16,14 +16,12 @@ use crate::meta_cache::position_of;
 /// The commit of `parts` has timed out.
 pub(super) fn remember(parts: &[FilePart<'_>], reply: &OverdueReply) {
     for (index, part) in parts.iter().enumerate() {
-        if part.attempts.condition().is_some() {
-            part.inode.state().data.timed_out(OverdueCommit {
-                reply: reply.clone(),
-                index,
-                extents: part.extents.clone(),
-                pieces: part.pieces.clone(),
-            });
-        }
+        part.inode.state().data.timed_out(OverdueCommit {
+            reply: reply.clone(),
+            index,
+            extents: part.extents.clone(),
+            pieces: part.pieces.clone(),
+        });
     }
 }
 
