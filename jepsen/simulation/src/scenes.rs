@@ -24,6 +24,7 @@ mod tree_changes;
 mod trees;
 mod vanishing;
 mod worker;
+mod writers;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -122,6 +123,10 @@ pub(crate) enum Scene {
     OutageNextJob,
     /// A mount keeps writing during a bucket outage, while another mount runs `ls -l`.
     OutageListing,
+    /// A close fails or is abandoned during a bucket outage, and another mount opens the file.
+    UnfinishedClose,
+    /// A mount sets attributes of a new file that is still open. Either mount then sets them again.
+    LaterAttributes,
     /// A mount has unflushed files while another one fills the volume or a quota.
     FilledByOther,
     /// Two mounts fill the volume or a quota at the same time. The leader may change.
@@ -186,6 +191,7 @@ impl Scene {
             | Self::UnstoredUnlock
             | Self::OutageNextJob
             | Self::OutageListing
+            | Self::UnfinishedClose
             | Self::FilledByOther => Some(0),
             Self::SyncedLog => Some(128 << 10),
             _ => None,
@@ -237,6 +243,8 @@ impl Scene {
             Self::Staged => staged::staged(&cluster, &b).await,
             Self::OutageNextJob => outage::next_job(&cluster, &a, &b).await,
             Self::OutageListing => outage::listing(&cluster, &a, &b).await,
+            Self::UnfinishedClose => writers::unfinished_close(&cluster, &a, &b).await,
+            Self::LaterAttributes => writers::later_attributes(&a, &b).await,
             Self::FilledByOther => space::filled_by_other(&cluster, &a, &b).await,
             Self::FilledByBoth => space::filled_by_both(&cluster, &a, &b).await,
             Self::SlowLink => backlog::slow_link(&cluster, &b).await,

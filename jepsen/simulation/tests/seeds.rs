@@ -373,6 +373,16 @@ fn a_listing_during_a_bucket_outage_is_correct_and_does_not_harm_the_writer() {
 }
 
 #[test]
+fn an_open_after_a_failed_or_abandoned_close_gets_its_writes_or_fails() {
+    holds("unfinished-close", 300);
+}
+
+#[test]
+fn a_buffered_attribute_never_undoes_a_later_change() {
+    holds("later-attributes", 500);
+}
+
+#[test]
 fn a_close_succeeds_only_if_the_file_fits() {
     holds("filled-by-other", 100);
     holds("filled-by-both", 100);
