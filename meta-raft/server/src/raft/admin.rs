@@ -144,11 +144,13 @@ impl RaftAdmin {
             }
             Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
         }
-        self.raft
-            .wait(Some(LEADER_TIMEOUT))
-            .current_leader(self.identity.node, "formed")
-            .await
-            .map_err(|_| unavailable("the node did not become the leader in time"))?;
+        // Requests are routed by this view, which follows that of Raft.
+        let mut leadership = self.leadership.clone();
+        let leading = leadership.wait_for(|now| now.leading().is_some());
+        let waited = tokio::time::timeout(LEADER_TIMEOUT, leading).await;
+        if !waited.is_ok_and(|now| now.is_ok()) {
+            return Err(unavailable("the node did not become the leader in time"));
+        }
         self.assign_cluster_id().await
     }
 
