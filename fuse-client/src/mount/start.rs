@@ -92,6 +92,9 @@ pub fn connect<'a>(
         let found = found.unwrap_or_default();
         let snapshot = inherited.as_ref().map(|it| &it.snapshot);
         let recovery = snapshot.and_then(|it| Recovery::of(it, &session));
+        if inherited.is_some() {
+            coherence.begin_takeover();
+        }
         let fs_options = options.fs.clone();
         let fs = Fs::start(
             runtime, session, coherence, store, staging, fs_options, metrics,

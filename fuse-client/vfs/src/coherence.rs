@@ -180,6 +180,8 @@ pub struct Coherence {
     unnamed: Mutex<LruCache<u64, Instant>>,
     /// The last time that the cluster asked for everything that is held back; 0: never.
     pub(crate) calls: watch::Sender<u64>,
+    /// This process has inherited a mount, and does not serve its kernel yet.
+    pub(crate) is_taking_over: watch::Sender<bool>,
     notified: mpsc::UnboundedSender<HolderNotice>,
     holder_notices: Mutex<Option<mpsc::UnboundedReceiver<HolderNotice>>>,
     recalled: mpsc::UnboundedSender<Recalled>,
@@ -224,6 +226,7 @@ impl Coherence {
             is_simulated: AtomicBool::new(false),
             unnamed: Mutex::new(LruCache::new(UNNAMED_MAX)),
             calls: watch::Sender::new(0),
+            is_taking_over: watch::Sender::new(false),
             recalled,
             recalls: Mutex::new(Some(recalls)),
             notified,
@@ -547,6 +550,13 @@ impl Coherence {
             self.revoke(directory, None, false);
         }
         self.files.add(&attrs, |outdated| outdated.attr = true);
+    }
+
+    /// Announces a kernel that may have dirty pages from before this process. Whoever needs them
+    /// waits until the mount serves. Call it before the file system starts.
+    #[doc(hidden)]
+    pub fn begin_takeover(&self) {
+        self.is_taking_over.send_replace(true);
     }
 
     /// Starts the threads that tell the kernel; they end after [`Coherence::close`].

@@ -63,6 +63,8 @@ pub(crate) struct Unflushed {
     updater: Option<u32>,
     /// The delegation, the lock or the session has ended, so others may have written since.
     is_late: bool,
+    /// No writer has left since the first write, and no write has come from a mapping.
+    is_in_progress: bool,
     /// Unanswered requests for a delegation that is to protect the data from its grant on.
     reclaims: u32,
     last_write: LastWrite,
@@ -198,6 +200,7 @@ impl Unflushed {
             }
         };
         self.mtime = Some(write.mtime);
+        self.is_in_progress = write.uid.is_some() && (is_first || self.is_in_progress);
         if let Some(attributes) = &mut self.attributes {
             attributes.mtime = None;
         }
@@ -212,6 +215,16 @@ impl Unflushed {
         self.staged.is_complete = false;
         self.deferral.written();
         filled
+    }
+
+    /// Whether all writers of the data are sure to be still at work, so that nobody counts on it yet.
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.is_in_progress && !self.staged.has_records() && !self.health.concerns_programs()
+    }
+
+    /// A writer closes the file or ends a lock, and may tell other hosts about the data.
+    pub(crate) fn writer_leaves(&mut self) {
+        self.is_in_progress = false;
     }
 
     /// A writer begins to close the file, while the session surely has its locks.
@@ -242,6 +255,7 @@ impl Unflushed {
     /// A writer's `close` has not stored the data, so another host may repeat its job. A later
     /// commit must not overwrite that result. Appends move to the end instead.
     pub(crate) fn writer_gave_up(&mut self) {
+        self.writer_leaves();
         if !self.pieces.tail.is_floating() {
             self.let_others_in();
         }

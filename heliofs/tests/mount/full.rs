@@ -115,6 +115,15 @@ fn reuse_freed_space(directory: &Path, other: &Path) {
         fs::remove_file(&spare[0]).unwrap();
         write(open);
         File::create_new(&spare[0]).unwrap();
+
+        let empty = File::options().write(true).open(&spare[0]).unwrap();
+        let allocate = || nix::fcntl::posix_fallocate(&empty, 0, data.len() as i64);
+        assert!(allocate().is_err(), "the range does not fit yet");
+        fs::remove_file(&path).unwrap();
+        allocate().unwrap();
+        empty.set_len(0).unwrap();
+        drop(empty);
+        write(File::create_new(&path).unwrap());
     }
     assert!(fs::read(other.join("copy")).unwrap() == data);
 }

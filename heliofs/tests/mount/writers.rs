@@ -95,7 +95,7 @@ fn an_open_gets_what_a_deferring_host_has_written_without_a_delegation() {
 fn a_writer_is_still_asked_after_a_new_leader_a_new_worker_and_a_new_session() {
     let mut cluster = without_expiry(1);
     let (here, there) = (Mount::of(&cluster, "vol", SLOW), cluster.mount("vol"));
-    let (mut file, mut written) = (File::create(here.join("log")).unwrap(), Vec::new());
+    let (mut file, mut written) = (File::create(here.join("log")).unwrap(), Vec::<u8>::new());
     let mut check = |line: &str| {
         file.write_all(line.as_bytes()).unwrap();
         written.extend(line.as_bytes());
@@ -141,6 +141,82 @@ input('written')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_killed_service_does_not_overwrite_a_standby_that_had_the_file_open() {
+    on_two_hosts(
+        "
+subprocess.run(['sh', '-c', 'touch lock; printf 0 >data'], check=True)
+primary = subprocess.Popen([sys.executable, '-c', f'''
+import fcntl, os
+fcntl.lockf(os.open('lock', os.O_RDWR), fcntl.LOCK_EX)
+data = os.open('data', os.O_RDWR)
+input('locked')
+os.write(data, b'1' * {4 * SIZE})
+input('written')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+assert primary.stdout.read(6) == b'locked'
+lock, data = (os.open(f'{there}/{name}', os.O_RDWR) for name in ('lock', 'data'))
+os.write(primary.stdin.fileno(), os.linesep.encode())
+assert primary.stdout.read(7) == b'written'
+primary.kill()
+fcntl.lockf(lock, fcntl.LOCK_EX)
+os.pwrite(data, b'2', 0)
+os.fsync(data)
+primary.wait()
+assert read('data') == b'2' + b'1' * (4 * SIZE - 1)
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_open_does_not_fail_beside_a_writer_that_is_at_work_and_cannot_flush() {
+    let cluster = without_expiry(1);
+    let (mount, other) = (cluster.mount("vol"), cluster.mount("vol"));
+    fs::write(mount.join("out"), "old").unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let mut file = File::options().write(true).open(mount.join("out")).unwrap();
+    file.write_all(&noise(300_000, 1)).unwrap();
+    assert_eq!(fs::read(other.join("out")).unwrap(), b"old");
+    outage.end();
+    nix::unistd::close(file).unwrap();
+    assert!(fs::read(other.join("out")).unwrap() == noise(300_000, 1));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_open_during_the_writers_upgrade_or_recovery_gets_its_mapped_pages() {
+    let cluster = without_expiry(1);
+    let (here, there) = (cluster.mount("vol"), cluster.mount("vol"));
+    let script = "
+fd = os.open('mapped', os.O_RDWR | os.O_CREAT)
+os.ftruncate(fd, SIZE)
+pages, count = mapped(fd), 0
+while not os.path.exists(f'{there}/done'):
+    count += 1
+    ctypes.memmove(pages, b'%08d' % count, 8)
+    assert read(f'{there}/mapped')[:8] == b'%08d' % count
+";
+    std::thread::scope(|scope| {
+        let checks = scope.spawn(|| run(script, &here, &there));
+        let count = || fs::read(there.join("mapped")).ok();
+        let advance = || {
+            let before = count();
+            wait_for("another round", PATIENCE, || {
+                (checks.is_finished() || count() != before).then_some(())
+            });
+        };
+        for _ in 0..2 {
+            advance();
+            super::handoff::upgrade(&here, &[]);
+            advance();
+            here.crash_worker();
+        }
+        advance();
+        File::create(there.join("done")).unwrap();
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn the_output_of_a_killed_job_has_its_size_and_can_be_replaced() {
     on_two_hosts(
         "
@@ -158,6 +234,30 @@ assert read('out') == b'result'
 os.fsync(os.open('.', os.O_RDONLY))
 ",
     );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_job_that_is_killed_on_two_hosts_keeps_both_parts_of_its_file() {
+    let cluster = without_expiry(1);
+    let [here, there] = [(); 2].map(|()| Mount::of(&cluster, "vol", SLOW));
+    let script = "
+open('out', 'w').close()
+jobs = [subprocess.Popen([sys.executable, '-c', f'''
+import os
+os.pwrite(os.open('{host}/out', os.O_WRONLY), b'{rank}' * {4 * SIZE}, {rank * 4 * SIZE})
+input('written')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE) for rank, host in enumerate((here, there))]
+for job in jobs:
+    assert job.stdout.read(7) == b'written'
+for job in jobs:
+    job.kill()
+for job in jobs:
+    job.wait()
+for host in here, there:
+    os.fsync(os.open(f'{host}/out', os.O_WRONLY))
+assert read('out') == b'0' * 4 * SIZE + b'1' * 4 * SIZE
+";
+    run(script, &here, &there);
 }
 
 #[test]
@@ -395,6 +495,7 @@ write_mapped('q/mapped')
 assert fails(errno.EDQUOT, read, f'{there}/q/mapped')
 with open(f'{there}/q/mapped', 'w') as again:
     again.write('fits')
+assert read(f'{there}/q/mapped') == b'fits'
 ";
     run(script, &here, &there);
 }

@@ -1,7 +1,10 @@
-//! Decides whether `close` returns before the data is committed: only if that is sure to succeed soon.
+//! What `close` flushes. It returns before the data is committed only if that is sure to succeed soon.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::future::join_all;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
@@ -21,8 +24,11 @@ impl Kernel {
             let mut state = file.inode.state();
             // The release comes later than the call's return, and so may the next `chmod`.
             state.data.stop_buffering_attributes();
-            if file.is_writable && self.cx.session.load().lease_valid() {
-                state.data.closing();
+            if file.is_writable {
+                state.data.writer_leaves();
+                if self.cx.session.load().lease_valid() {
+                    state.data.closing();
+                }
             }
             if !flushes && state.data.health.lost().is_none() {
                 return Ok(());
@@ -43,6 +49,7 @@ impl Kernel {
                 cancel::finish(Box::pin(self.data.protect(&file.inode))).await;
             }
         };
+        file.inode.state().data.writer_leaves();
         let mut sync = std::pin::pin!(self.sync(file));
         let Ok(synced) = cancel::point(&mut sync).await else {
             // The flush completes in the background, however long that takes.
@@ -52,6 +59,33 @@ impl Kernel {
             protect().await;
         }
         synced
+    }
+
+    /// Flushes the other files that the user of `locked` has open for writing, before a `close` ends
+    /// a write lock. A process that exits closes its descriptors in the order of their numbers, and
+    /// the next holder of the lock may have those files open already.
+    pub(super) async fn flush_protected_files(&self, locked: &FileHandle) {
+        let is_protected = |file: &Arc<FileHandle>| {
+            let users = file.user().zip(locked.user());
+            file.is_writable
+                && file.inode.ino != locked.inode.ino
+                && users.is_none_or(|(one, other)| one == other)
+                && !self.cx.holds_write_lease(file.inode.ino)
+        };
+        let files = self.files.all().into_iter().filter(is_protected);
+        let inodes = BTreeMap::from_iter(files.map(|it| (it.inode.ino, it.inode.clone())));
+        let flush = |inode: Arc<Inode>| async move {
+            let collected = self.write_back_mappings(inode.ino).await;
+            if inode.state().data.is_empty() {
+                return;
+            }
+            // The file's own `close` reports the error.
+            if let Err(error) = self.data.flush(&inode).await.and(collected) {
+                tracing::debug!(ino = inode.ino, %error, "cannot flush a file before a lock ends");
+                self.data.protect(&inode).await;
+            }
+        };
+        join_all(inodes.into_values().map(flush)).await;
     }
 
     /// A reader does not wait for another program's data, unless its close can end a lock.

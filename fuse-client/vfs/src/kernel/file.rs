@@ -437,8 +437,11 @@ impl Kernel {
         let unsafe_data = {
             let mut state = inode.state();
             state.data.stop_buffering_attributes();
-            if file.is_writable && state.data.health.is_refused() {
-                state.data.writer_gave_up();
+            if file.is_writable {
+                state.data.writer_leaves();
+                if state.data.health.is_refused() {
+                    state.data.writer_gave_up();
+                }
             }
             !state.data.is_empty() && !state.data.is_rejected()
         };

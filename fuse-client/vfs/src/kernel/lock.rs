@@ -482,6 +482,20 @@ impl Kernel {
         (handle, ino): (u64, u64),
         process: u64,
     ) -> FsResult<()> {
+        let whole = LockRange {
+            owner: process,
+            kind: v1::LockKind::Unlock,
+            start: 0,
+            end: u64::MAX,
+            flock: false,
+            pid: 0,
+        };
+        if self.locks.are_held(ino, process, false)
+            && self.locked_ranges.strongest(ino, &whole) == v1::LockKind::Write
+            && let Ok(file) = self.file(handle)
+        {
+            Box::pin(self.flush_protected_files(&file)).await;
+        }
         // Also for locks of the file: they may end with this close, and the kernel does not wait for that.
         let stored = match self.locks.may_end((handle, ino), process) {
             true => self.store_closed(ino).await,

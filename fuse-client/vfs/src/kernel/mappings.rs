@@ -31,9 +31,21 @@ impl Kernel {
         inos.filter(|ino| self.may_have_dirty_pages(*ino)).collect()
     }
 
+    /// Waits until this process knows and serves the files that it has inherited.
+    async fn taken_over(&self) -> FsResult<()> {
+        let mut is_taking_over = self.cx.coherence.is_taking_over.subscribe();
+        if !*is_taking_over.borrow() {
+            return Ok(());
+        }
+        let served = async { is_taking_over.wait_for(|it| !it).await.is_ok() };
+        let served = self.cx.stop.run_until_cancelled(served).await;
+        (served == Some(true)).then_some(()).ok_or(Errno::IO)
+    }
+
     /// Moves what programs have written through mappings into the buffer. The caller must hold no
     /// kernel lock.
     pub(crate) async fn write_back_mappings(&self, ino: u64) -> FsResult<()> {
+        self.taken_over().await?;
         if !self.may_have_dirty_pages(ino) {
             return Ok(());
         }
@@ -46,6 +58,7 @@ impl Kernel {
 
     /// Calls [`Self::write_back_mappings`] for all files.
     pub(crate) async fn write_back_all_mappings(&self) -> FsResult<()> {
+        self.taken_over().await?;
         let files = self.mapped_files().into_iter();
         let written = join_all(files.map(|ino| self.write_back_mappings(ino))).await;
         written.into_iter().collect()

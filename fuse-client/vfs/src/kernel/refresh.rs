@@ -129,6 +129,7 @@ impl Refresher {
         self.probes
             .mount_point
             .get_or_init(|| mount_point.to_owned());
+        self.cx.coherence.is_taking_over.send_replace(false);
         let this = self.clone();
         self.cx.spawn_until_stop(async move {
             loop {

@@ -10,6 +10,7 @@ use meta_client::ClientError;
 use super::Outbox;
 use crate::cancel;
 use crate::deferred::queue::Request;
+use crate::errno::FsResult;
 
 /// A copy of a command that is sent while this mount may be holding back removed files.
 pub(super) struct Retry<T> {
@@ -49,15 +50,26 @@ impl Outbox {
         };
         let retry =
             retry.filter(|_| matches!(verdict, FsError::NoSpace | FsError::QuotaExceeded))?;
-        let barrier = self.enqueue(Request::Barrier(retry.overtaken));
-        if let Err(error) = barrier.wait().await {
+        if let Err(error) = self.hand_over_removed(retry.overtaken).await {
             // The caller reports the rejection.
             tracing::debug!(%error, "cannot wait for deferred removals");
             return None;
         }
-        let removed = &self.cx.coherence.dentries.removed;
-        removed.release_unbound(removed.all()).await;
         // If the caller has given up meanwhile, the names may belong to newer files by now.
         cancel::check().is_ok().then_some(retry.command)
+    }
+
+    /// Lets the cluster free all files that programs on this mount have removed and closed.
+    pub(crate) async fn free_removed(&self) -> FsResult<()> {
+        let last = self.cx.coherence.ahead.lock().queue.last_deferred();
+        self.hand_over_removed(last).await
+    }
+
+    /// The same, but it waits only for the deferred operations up to `last`.
+    async fn hand_over_removed(&self, last: u64) -> FsResult<()> {
+        self.enqueue(Request::Barrier(last)).wait().await?;
+        let removed = &self.cx.coherence.dentries.removed;
+        removed.release_unbound(removed.all()).await;
+        Ok(())
     }
 }

@@ -1,16 +1,23 @@
 //! Flushes the files that other clients are about to open, or whose attributes they are about to set.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::v1::FlushScope;
 use meta_client::{ClientError, FlushRequest, Session};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Upkeep;
 use crate::data::write::flusher::RETRY_MIN;
 use crate::errno::Errno;
+use crate::inode::Inode;
+
+/// How long an open waits for data whose writers are still at work. They have promised nothing yet,
+/// and a full buffer on a slow link would outlast the open's timeout.
+const IN_PROGRESS_WAIT: Duration = Duration::from_secs(10);
 
 impl Upkeep {
     /// Responds to each request once its file is flushed. One flush serves equal requests. Unequal
@@ -51,6 +58,12 @@ impl Upkeep {
 
     async fn flush_buffered(&self, session: &Session, ino: u64) -> FsError {
         let inode = self.cx.coherence.inodes.get(ino);
+        let is_refused = |it: &&Arc<Inode>| it.state().data.health.is_refused();
+        if let Some(inode) = inode.as_ref().filter(is_refused) {
+            // The data may fit by now, or another host may have replaced the file.
+            let outcome = self.flush_apart(vec![inode.clone()]).await;
+            tracing::debug!(ino, ?outcome, "rejected data was tried again");
+        }
         let is_late = inode.as_ref().is_some_and(|it| it.state().data.is_late());
         // Nobody waits a second time for data that has outlasted `--recall-wait`.
         if !is_late || self.recall_wait().is_none() {
@@ -64,9 +77,20 @@ impl Upkeep {
         }
     }
 
+    fn is_in_progress(&self, ino: u64) -> bool {
+        let inode = self.cx.coherence.inodes.get(ino);
+        inode.is_some_and(|it| it.state().data.is_in_progress())
+    }
+
     async fn flush_with_mappings(&self, session: &Session, ino: u64) -> FsError {
         let collected = self.kernel.write_back_mappings(ino).await;
-        match (self.flush_buffered(session, ino).await, collected) {
+        let mut flush = pin!(self.flush_buffered(session, ino));
+        let flushed = match timeout(IN_PROGRESS_WAIT, &mut flush).await {
+            Ok(error) => error,
+            Err(_) if self.is_in_progress(ino) => FsError::None,
+            Err(_) => flush.await,
+        };
+        match (flushed, collected) {
             (FsError::None, Err(error)) => {
                 self.cx.log_of(ino, move |path| {
                     tracing::warn!(path, %error, "cannot write mapped pages back, so another client's open fails");

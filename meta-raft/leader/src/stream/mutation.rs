@@ -61,6 +61,10 @@ impl SessionStream {
             return None;
         }
         let (makes, outdates) = (Makes::of(&command), Outdates::of(&command));
+        let reserves = match &command.op {
+            Some(Op::Reserve(op)) => op.bytes,
+            _ => 0,
+        };
         let stream = Arc::clone(self);
         Some(async move {
             let reply = match again {
@@ -76,7 +80,9 @@ impl SessionStream {
             };
             // Waiting for other clients' caches does not use the log.
             drop(turn);
-            if matches!(reply.error(), FsError::NoSpace | FsError::QuotaExceeded) {
+            if matches!(reply.error(), FsError::NoSpace | FsError::QuotaExceeded)
+                || reply.granted.is_some_and(|it| it.bytes < reserves)
+            {
                 stream.wait_for_freed_space().await;
             }
             let outdated = outdates.given(&reply);

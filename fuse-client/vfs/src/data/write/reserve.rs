@@ -135,8 +135,20 @@ impl Reservations {
         }
         // What this mount knows of the quota may be outdated, so the cluster decides.
         self.outbox.settled(&[inode.ino]).await?;
+        // After the first denial, this mount lets go of its removed files. The leader delays the
+        // second one until they are freed.
+        for _ in 0..2 {
+            match self.ask_for_fit(&session, inode, bytes).await {
+                Err(Errno::NOSPC | Errno::DQUOT) => self.outbox.free_removed().await?,
+                outcome => return outcome,
+            }
+        }
+        self.ask_for_fit(&session, inode, bytes).await
+    }
+
+    async fn ask_for_fit(&self, session: &Session, inode: &Inode, bytes: u64) -> FsResult<()> {
         let _reserving = self.cx.space.reserving.lock().await;
-        let (volume, keep) = (session.stat_fs(Ino(0)).await?, self.in_use(&session));
+        let (volume, keep) = (session.stat_fs(Ino(0)).await?, self.in_use(session));
         let can_reserve =
             volume.limits() != SpaceLimits::Unspecified && keep.len() < RESERVATIONS_MAX;
         let fits_quotas = if can_reserve {
@@ -146,7 +158,7 @@ impl Reservations {
                 spare_bytes: SPARE_BYTES,
                 ..v1::Reserve::default()
             };
-            let granted = self.send_reserve(&session, keep, op).await?;
+            let granted = self.send_reserve(session, keep, op).await?;
             // Other clients soon return the spare space that is in the way.
             if granted.bytes >= bytes || granted.contended {
                 return Ok(());
