@@ -99,6 +99,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("by-session", Some("lost-session"), ""),
         ("sent-again", Some("lost-session"), ""),
         ("forgetful", Some("alone-again"), "refusals"),
+        ("forgetful", Some("crash-in-commit"), ""),
         ("early-yield", None, ""),
         ("early-hold", Some("held-again"), "histories"),
         ("late-waits", Some("crossed"), "liveness"),
