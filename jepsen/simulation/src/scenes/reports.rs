@@ -52,9 +52,13 @@ pub(super) async fn held_again(a: &Mount, b: &Mount) -> FsResult<()> {
     a.fs.flush_all().await;
     // The return of the first delegation is logged up to half a second later.
     pause(1..50).await;
-    save(a, place, "file", &[2; 5_000]).await?;
+    save(a, place, "file", &[2; 6_000]).await?;
     pause(0..700).await;
-    if content(b, place, "file").await? != [2; 5_000] {
+    // An open also asks the file's writers to flush, so only a stat depends on the delegation.
+    if b.fs.get_attr(b.find(place, "file").await?).await?.attr.size != 6_000 {
+        broken("histories", "a stat misses the last close");
+    }
+    if content(b, place, "file").await? != [2; 6_000] {
         broken("histories", "an open misses the last close");
     }
     Ok(())
