@@ -221,18 +221,22 @@ mod tests {
             owner: 5,
             ..LockOwner::default()
         };
-        let replay = replay(vec![
-            open(1, 7, true),
-            open(2, 7, true),
-            open(3, 8, true),
-            lock(7, v1::LockKind::Read),
-            lock(8, v1::LockKind::Write),
-            Record::LockOwner(owner),
-        ]);
+        let with_lock = |kind| {
+            replay(vec![
+                open(1, 7, true),
+                open(2, 7, true),
+                open(3, 8, true),
+                lock(7, kind),
+                lock(8, v1::LockKind::Write),
+                Record::LockOwner(owner),
+            ])
+        };
+        let users = with_lock(v1::LockKind::Write).fence().users;
+        assert_eq!(users, HashSet::from([Some(101)]));
+        let replay = with_lock(v1::LockKind::Read);
         assert_eq!(replay.snapshot.files[0].fcntl_owners, [5]);
         let fence = replay.fence();
         assert_eq!(fence.locked, HashSet::from([7, 8]));
-        assert_eq!(fence.users, HashSet::from([Some(101)]));
-        assert!(!fence.had_write_lock);
+        assert!(!fence.had_write_lock());
     }
 }

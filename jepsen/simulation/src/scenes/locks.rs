@@ -78,10 +78,18 @@ pub(super) async fn unstored_unlock(a: &Mount, b: &Mount) -> FsResult<()> {
         );
     }
     let last = if rand::random() { b'a' } else { b'b' };
-    if last == b'b' {
-        write_under_lock(&at_b).await?;
-    }
-    a.bucket.deny_puts(0);
+    // The next holder may have to wait for the data, so the outage ends before it times out.
+    let next_holder = async {
+        match last {
+            b'b' => write_under_lock(&at_b).await,
+            _ => Ok(()),
+        }
+    };
+    let outage = async {
+        pause(0..10_000).await;
+        a.bucket.deny_puts(0);
+    };
+    tokio::join!(next_holder, outage).0?;
     check(a, b, place, last).await
 }
 
