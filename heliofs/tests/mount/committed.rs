@@ -163,7 +163,10 @@ fn a_killed_writer_does_not_overwrite_the_result_of_the_next_job() {
     });
     job.wait_for_line("written");
     job.kill();
+    // The next job waits for a mount that responds, so this one stops responding.
+    kill(mount.worker(), Signal::SIGSTOP).unwrap();
     fs::write(other.join("result"), "next").unwrap();
+    kill(mount.worker(), Signal::SIGCONT).unwrap();
     outage.end();
     mount
         .process

@@ -196,8 +196,11 @@ fn a_lost_read_lock_spares_the_writers_of_other_files() {
 fn a_shared_log_needs_no_operator_after_a_lost_session() {
     let cluster = without_expiry(1);
     let (mount, other) = (Mount::of(&cluster, "vol", LAZY), cluster.mount("vol"));
+    // A later open would flush the first line.
+    let mut theirs = append(&other, "log", b"");
     let log = append(&mount, "log", b"lost ");
-    drop(append(&other, "log", b"theirs "));
+    theirs.write_all(b"theirs ").unwrap();
+    drop(theirs);
     lose_session(&cluster, &mount);
     assert_fails(log.sync_all());
     append(&mount, "log", b"ours").sync_all().unwrap();

@@ -697,12 +697,9 @@ fn sparse_files_know_their_data_and_holes() {
         cluster: _cluster,
     } = lab("sparse");
     let path = mount.join("sparse");
-    let file = File::options()
-        .create_new(true)
-        .read(true)
-        .write(true)
-        .open(&path)
-        .unwrap();
+    // With O_RDWR it could be mapped, and would have no holes.
+    let mut options = File::options();
+    let file = options.create_new(true).write(true).open(&path).unwrap();
     file.set_len(1 << 40).unwrap();
     file.write_all_at(&noise(100_000, 1), 1 << 30).unwrap();
     file.write_all_at(b"end", (1 << 40) - 3).unwrap();
@@ -711,7 +708,7 @@ fn sparse_files_know_their_data_and_holes() {
         "a hole takes no space"
     );
     let script = "import os,sys\n\
-        f=os.open(sys.argv[1],os.O_RDWR)\n\
+        f=os.open(sys.argv[1],os.O_RDONLY)\n\
         g=1<<30\n\
         assert os.lseek(f,0,os.SEEK_DATA)==g\n\
         assert os.lseek(f,g+5,os.SEEK_DATA)==g+5\n\
@@ -729,7 +726,8 @@ fn sparse_files_know_their_data_and_holes() {
         .unwrap();
     assert!(status.success());
     let mut buffer = vec![1; 4096];
-    file.read_exact_at(&mut buffer, 1 << 35).unwrap();
+    let reader = File::open(&path).unwrap();
+    reader.read_exact_at(&mut buffer, 1 << 35).unwrap();
     assert!(is_filled(&buffer, 0));
     // Copies share: no data is read or written.
     let copied = Command::new("cp")

@@ -75,13 +75,15 @@ fn recovered_data_commits_beside_that_of_another_host() {
             .unwrap()
     };
     let (mut log, records) = (appender(&mount.join("log")), writer(&mount));
+    // A later open would flush this host's data.
+    let (mut their_log, their_records) = (appender(&other.join("log")), writer(&other));
     log.write_all(b"ours").unwrap();
     records.write_all_at(b"A", 0).unwrap();
     for (line, offset) in [("before", 1), ("after", 2)] {
-        appender(&other.join("log"))
-            .write_all(line.as_bytes())
-            .unwrap();
-        writer(&other).write_all_at(b"B", offset).unwrap();
+        their_log.write_all(line.as_bytes()).unwrap();
+        their_records.write_all_at(b"B", offset).unwrap();
+        their_log.sync_all().unwrap();
+        their_records.sync_all().unwrap();
         if offset == 1 {
             mount.crash_worker();
         }

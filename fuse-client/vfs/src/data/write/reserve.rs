@@ -135,43 +135,52 @@ impl Reservations {
         }
         // What this mount knows of the quota may be outdated, so the cluster decides.
         self.outbox.settled(&[inode.ino]).await?;
-        // After the first denial, this mount lets go of its removed files. The leader delays the
-        // second one until they are freed.
-        for _ in 0..2 {
-            match self.ask_for_fit(&session, inode, bytes).await {
-                Err(Errno::NOSPC | Errno::DQUOT) => self.outbox.free_removed().await?,
-                outcome => return outcome,
+        let (until, mut denials) = (Instant::now() + CONTENDED_WAIT, 0);
+        while let Some((error, outcome)) = self.ask_for_fit(&session, inode, bytes).await? {
+            // After the first denial, this mount lets go of its removed files. The leader delays
+            // the second one until they are freed.
+            denials += 1;
+            if outcome == Outcome::Contended && Instant::now() < until {
+                tokio::time::sleep(CONTENDED_PAUSE).await;
+            } else if denials > 2 {
+                return Err(error);
             }
+            self.outbox.free_removed().await?;
         }
-        self.ask_for_fit(&session, inode, bytes).await
+        Ok(())
     }
 
-    async fn ask_for_fit(&self, session: &Session, inode: &Inode, bytes: u64) -> FsResult<()> {
+    /// Returns the denial and its error, or `None` if `bytes` fit.
+    async fn ask_for_fit(
+        &self,
+        session: &Session,
+        inode: &Inode,
+        bytes: u64,
+    ) -> FsResult<Option<(Errno, Outcome)>> {
         let _reserving = self.cx.space.reserving.lock().await;
         let (volume, keep) = (session.stat_fs(Ino(0)).await?, self.in_use(session));
-        let can_reserve =
-            volume.limits() != SpaceLimits::Unspecified && keep.len() < RESERVATIONS_MAX;
-        let fits_quotas = if can_reserve {
-            let op = v1::Reserve {
-                ino: inode.ino,
-                bytes,
-                spare_bytes: SPARE_BYTES,
-                ..v1::Reserve::default()
-            };
-            let granted = self.send_reserve(session, keep, op).await?;
-            // Other clients soon return the spare space that is in the way.
-            if granted.bytes >= bytes || granted.contended {
-                return Ok(());
-            }
-            volume.limits() != SpaceLimits::Quotas
-        } else {
-            bytes <= inode.state().quota_room
-        };
         let free = volume.capacity_bytes_max.saturating_sub(volume.used_bytes);
-        if volume.capacity_bytes_max != 0 && bytes > free {
-            return Err(Errno::NOSPC);
+        let exceeds_volume = volume.capacity_bytes_max != 0 && bytes > free;
+        let error = if exceeds_volume || volume.limits() == SpaceLimits::Capacity {
+            Errno::NOSPC
+        } else {
+            Errno::DQUOT
+        };
+        if volume.limits() == SpaceLimits::Unspecified || keep.len() >= RESERVATIONS_MAX {
+            let is_denied = exceeds_volume || bytes > inode.state().quota_room;
+            return Ok(is_denied.then_some((error, Outcome::Denied)));
         }
-        fits_quotas.then_some(()).ok_or(Errno::DQUOT)
+        let op = v1::Reserve {
+            ino: inode.ino,
+            bytes,
+            spare_bytes: SPARE_BYTES,
+            ..v1::Reserve::default()
+        };
+        Ok(match self.send_reserve(session, keep, op).await? {
+            granted if granted.bytes >= bytes || volume.limits() == SpaceLimits::Unlimited => None,
+            granted if granted.contended => Some((error, Outcome::Contended)),
+            _ => Some((error, Outcome::Denied)),
+        })
     }
 
     /// Whether the file's dirty data is sure to fit.
