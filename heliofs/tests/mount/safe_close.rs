@@ -155,7 +155,10 @@ for name in 'removed', 'kept', 'read':
     python.args(["-c", script]).arg(&team);
     assert!(python.status().unwrap().success());
     fs::remove_file(team.join("removed")).unwrap();
-    assert!(fs::read(other.join("team/read")).unwrap() == [0; 50_000]);
+    // The committed version has only zeros.
+    let error = fs::read(other.join("team/read")).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::EDQUOT));
+    fs::remove_file(other.join("team/read")).unwrap();
     cluster
         .run(&[
             "snapshot",

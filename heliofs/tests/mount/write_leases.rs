@@ -554,9 +554,9 @@ fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
 
     // If this waited for the flush, it would fail at the deadline of operations.
     assert_eq!(fs::metadata(b.join("file")).unwrap().len(), 100_000);
-    let refused = wait_for("the flush to time out", SOON, || {
-        File::open(a.join("file")).err()
-    });
+    let refused = File::open(a.join("file")).unwrap().sync_all().unwrap_err();
+    assert_eq!(refused.raw_os_error(), Some(libc::EIO));
+    let refused = File::open(a.join("file")).unwrap_err();
     assert_eq!(refused.raw_os_error(), Some(libc::EIO));
     // It needs no bucket, but it comes after the closed data.
     let path = b.join("overtaken");

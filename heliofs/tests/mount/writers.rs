@@ -410,6 +410,14 @@ ranks = [threading.Thread(target=rank, args=it) for it in enumerate(sys.argv[1:]
 [it.start() for it in ranks]
 [it.join() for it in ranks]
 assert stale == [0, 0], stale
+
+for mode in os.O_RDONLY, os.O_RDWR:
+    fd, theirs = os.open('shared', mode), os.open(f'{there}/shared', os.O_WRONLY)
+    for _ in range(20):
+        size = os.lseek(theirs, 0, os.SEEK_END) + os.write(theirs, bytes(HALF))
+        os.fsync(theirs)
+        os.fsync(fd)
+        assert os.sendfile(os.memfd_create('copy'), fd, 0, 1 << 20) == size
 ",
     );
 }

@@ -23,7 +23,7 @@ fn write_under_lock(file: &File, bytes: &[u8]) -> std::io::Result<()> {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn what_was_not_stored_under_its_lock_is_stored_later_unless_the_next_holder_has_written() {
+fn what_was_not_stored_under_its_lock_never_covers_the_next_holders_write() {
     crate::support::always_upload();
     let none: &[&str] = &[];
     for (node_flags, flags) in [
@@ -48,15 +48,23 @@ fn what_was_not_stored_under_its_lock_is_stored_later_unless_the_next_holder_has
         for (ours, _) in [&overwritten, &left] {
             write_under_lock(ours, &content(1, 100_000)).expect_err("nothing can be stored");
         }
-        write_under_lock(&overwritten.1, b"newer").unwrap();
-        drop(refused);
-        let error = overwritten.0.sync_all().expect_err("it is refused");
-        assert_eq!(
-            error.raw_os_error(),
-            Some(libc::ESTALE),
-            "{flags:?} {node_flags:?}"
-        );
-        assert_eq!(read_anew(&other.join("overwritten")), b"newer");
+        let mut expected = b"newer".to_vec();
+        if node_flags.is_empty() {
+            // The next holder comes after that data.
+            let size = fs::metadata(other.join("overwritten")).unwrap().len();
+            assert_eq!(size, 100_000, "{flags:?}");
+            drop(refused);
+            write_under_lock(&overwritten.1, b"newer").unwrap();
+            overwritten.0.sync_all().unwrap();
+            expected.extend(&content(1, 100_000)[5..]);
+        } else {
+            // This cluster has no delegations.
+            write_under_lock(&overwritten.1, b"newer").unwrap();
+            drop(refused);
+            let error = overwritten.0.sync_all().expect_err("it is refused");
+            assert_eq!(error.raw_os_error(), Some(libc::ESTALE));
+        }
+        assert!(read_anew(&other.join("overwritten")) == expected);
         left.0.sync_all().unwrap();
         assert!(read_anew(&other.join("left")) == content(1, 100_000));
     }

@@ -20,7 +20,7 @@ use crate::options::Options;
 const LENGTHS: [usize; 3] = [60, 5_000, 20_000];
 
 /// It is longer than all that the first mount writes.
-const REPLACEMENT: [u8; 50_000] = [9; 50_000];
+static REPLACEMENT: [u8; 50_000] = [9; 50_000];
 
 /// Why the first mount stops waiting for the reply.
 #[derive(Clone, Copy, PartialEq)]

@@ -139,6 +139,10 @@ impl Refresher {
         let coherence = &self.cx.coherence;
         let attr = self.names.get_attr(ino).await?.attr;
         coherence.check_pages(ino, attr.data_seq, false);
+        if attr.size > self.view(ino, |view| view.least()) {
+            // `sendfile` and page faults never ask for the size.
+            self.show_growth(ino).await?;
+        }
         coherence.kernel_knows(ino).await;
         let pages = self.view(ino, |view| std::mem::take(&mut view.pages));
         if pages == Pages::Good {

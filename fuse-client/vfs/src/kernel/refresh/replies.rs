@@ -106,6 +106,15 @@ impl Refresher {
         })
     }
 
+    /// Raises the kernel's size for a caller that holds the inode lock.
+    pub(super) async fn show_growth(self: &Arc<Self>, ino: u64) -> FsResult<()> {
+        let has_writer = self.view(ino, |it| it.has_writer(Writer::Direct));
+        if !has_writer && self.refresh_for_query(ino).await {
+            return Ok(());
+        }
+        self.raise_size(ino).await
+    }
+
     /// Returns whether the refresh has succeeded in time. The next open or lock reports its error.
     async fn refresh_for_query(self: &Arc<Self>, ino: u64) -> bool {
         let refreshed = timeout(QUERY_WAIT, self.clone().refresh(ino)).await;
