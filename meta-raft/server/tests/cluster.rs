@@ -500,12 +500,25 @@ async fn reads_that_wait_share_rounds() {
         let line = text.lines().find_map(|line| line.strip_prefix(count));
         line.unwrap().parse::<u64>().unwrap()
     };
+    let gate = leader.context().reads.clone();
+    // The rounds run on the callers' only thread, so none ends while the callers arrive.
+    let read_all = async move {
+        let reads = (0..1_000).map(|_| gate.linearizable());
+        // A task with a budget would yield to the rounds after every few reads.
+        for read in tokio::task::unconstrained(futures::future::join_all(reads)).await {
+            read.unwrap();
+        }
+    };
+    // This read waits for the round that the node has begun after its election.
+    leader.context().reads.linearizable().await.unwrap();
+    let mut one_thread = tokio::runtime::Builder::new_current_thread();
     let before = rounds();
-    let reads = (0..1_000).map(|_| leader.context().reads.linearizable());
-    for read in futures::future::join_all(reads).await {
-        read.unwrap();
-    }
-    // One for the first, one for all that came meanwhile, and some of the node's own.
+    tokio::task::spawn_blocking(move || {
+        one_thread.enable_all().build().unwrap().block_on(read_all)
+    })
+    .await
+    .unwrap();
+    // One is for these reads, and the others are the node's own.
     let run = rounds() - before;
     assert!((1..50).contains(&run), "{run} rounds for 1,000 reads");
 }
