@@ -75,13 +75,13 @@ impl Kernel {
         let files = self.files.all().into_iter().filter(is_protected);
         let inodes = BTreeMap::from_iter(files.map(|it| (it.inode.ino, it.inode.clone())));
         let flush = |inode: Arc<Inode>| async move {
-            let collected = self.write_back_mappings(inode.ino).await;
-            if inode.state().data.is_empty() {
-                return;
+            let mut flushed = self.write_back_mappings(inode.ino).await;
+            if !inode.state().data.is_empty() {
+                flushed = self.data.flush(&inode).await.and(flushed);
             }
-            // The file's own `close` reports the error.
-            if let Err(error) = self.data.flush(&inode).await.and(collected) {
-                tracing::debug!(ino = inode.ino, %error, "cannot flush a file before a lock ends");
+            // The data stays with its file, whose own `close` or `msync` reports a loss.
+            if let Err(error) = flushed {
+                tracing::warn!(ino = inode.ino, %error, "cannot flush a file before a lock ends");
                 self.data.protect(&inode).await;
             }
         };
