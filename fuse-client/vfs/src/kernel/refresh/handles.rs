@@ -6,7 +6,7 @@ use std::time::Instant;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 
-use super::{Failure, Purpose, Refresher};
+use super::{Failure, Purpose, Query, Refresher};
 use crate::cancel;
 use crate::coherence::view::{Pages, Writer};
 use crate::errno::{Errno, FsResult};
@@ -141,7 +141,7 @@ impl Refresher {
         coherence.check_pages(ino, attr.data_seq, false);
         if attr.size > self.view(ino, |view| view.least()) {
             // `sendfile` and page faults never ask for the size.
-            self.show_growth(ino).await?;
+            self.catch_up(attr, Query::Handle).await?;
         }
         coherence.kernel_knows(ino).await;
         let pages = self.view(ino, |view| std::mem::take(&mut view.pages));

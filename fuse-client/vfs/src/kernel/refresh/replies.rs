@@ -87,7 +87,12 @@ impl Refresher {
         Ok(entry)
     }
 
-    fn catch_up(self: &Arc<Self>, attr: v1::Attr, query: Query) -> BoxFuture<'_, FsResult<()>> {
+    /// Brings the kernel's size up to date for a caller that may hold the inode lock.
+    pub(super) fn catch_up(
+        self: &Arc<Self>,
+        attr: v1::Attr,
+        query: Query,
+    ) -> BoxFuture<'_, FsResult<()>> {
         Box::pin(async move {
             let ino = attr.ino;
             let (has_writer, is_needed) = self.view(ino, |it| {
@@ -104,15 +109,6 @@ impl Refresher {
             self.cx.coherence.kernel_knows(ino).await;
             Ok(())
         })
-    }
-
-    /// Raises the kernel's size for a caller that holds the inode lock.
-    pub(super) async fn show_growth(self: &Arc<Self>, ino: u64) -> FsResult<()> {
-        let has_writer = self.view(ino, |it| it.has_writer(Writer::Direct));
-        if !has_writer && self.refresh_for_query(ino).await {
-            return Ok(());
-        }
-        self.raise_size(ino).await
     }
 
     /// Returns whether the refresh has succeeded in time. The next open or lock reports its error.
