@@ -80,6 +80,10 @@ impl Nameless {
         )
     }
 
+    pub(crate) fn is_changed(&self, ino: u64) -> bool {
+        self.changed.lock().contains_key(&ino)
+    }
+
     /// The inode, if it was changed after its removal.
     pub(crate) fn changed(&self, ino: u64) -> Option<Removed> {
         self.changed.lock().get(&ino).cloned()

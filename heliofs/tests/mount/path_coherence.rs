@@ -13,6 +13,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use nix::fcntl::{AtFlags, renameat};
 use nix::sys::signal::Signal;
 use nix::sys::stat::fstatat;
+use nix::sys::statvfs::statvfs;
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use crate::support::user::{User, open_to_all};
 use crate::support::{Cluster, Mount, Relay, SetAtEnd, cluster, wait_for};
@@ -389,6 +391,32 @@ assert os.listxattr(d) == []";
                 "{name}"
             );
         }
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_removed_directory_keeps_a_change_from_before_it_was_reaped() {
+    let Hosts { near, .. } = &hosts();
+    let free_inodes = || statvfs(&near.path).unwrap().files_free();
+    let at_first = free_inodes();
+    let change = |number| {
+        let path = near.join(format!("{number}"));
+        fs::create_dir(&path).unwrap();
+        let directory = File::open(&path).unwrap();
+        fs::remove_dir(&path).unwrap();
+        fsetxattr(&directory, "user.a", b"1", XattrFlags::CREATE).unwrap();
+        fchown(&directory, Some(7), None).unwrap();
+        directory
+    };
+    let directories: Vec<_> = (0..50).map(change).collect();
+    wait_for("the reaping", Duration::from_secs(60), || {
+        (free_inodes() == at_first).then_some(())
+    });
+    for directory in &directories {
+        let mut value = [0; 8];
+        assert_eq!(fgetxattr(directory, "user.a", &mut value[..]), Ok(1));
+        assert_eq!(directory.metadata().unwrap().uid(), 7);
     }
 }
 

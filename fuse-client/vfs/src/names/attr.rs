@@ -97,6 +97,9 @@ impl Names {
     ) -> BoxFuture<'_, FsResult<Entry>> {
         Box::pin(async move {
             self.cx.writable()?;
+            if self.keeps_changes(ino) {
+                return self.set_removed_attr(ino, &change);
+            }
             if let Some(entry) = self.set_attr_buffered(ino, |_| change, caller).await? {
                 return Ok(entry);
             }

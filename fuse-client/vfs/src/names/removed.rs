@@ -1,11 +1,11 @@
 //! Changes to a directory or special file that was removed while a program has it open.
 //!
-//! The cluster no longer has the inode, so the changes live in this mount until the kernel forgets
-//! it. Extended attributes from before the removal are gone.
+//! The cluster reaps the inode at any moment, so the changes live in this mount until the kernel
+//! forgets it. Extended attributes from before the removal are gone.
 
 use bytes::Bytes;
 use heliofs_proto::ids::Position;
-use heliofs_proto::v1::FileKind;
+use heliofs_proto::v1::{self, FileKind};
 
 use super::Names;
 use super::xattr::SetXattrHow;
@@ -18,7 +18,20 @@ use crate::types::{AttrChange, SetTime};
 const XATTR_BYTES_MAX: usize = 128 << 10;
 
 impl Names {
-    /// Applies a change that the cluster has rejected with ESTALE. For a regular file that error
+    /// Whether the inode's changes already live in this mount.
+    pub(super) fn keeps_changes(&self, ino: u64) -> bool {
+        self.cx.coherence.nameless.is_changed(ino)
+    }
+
+    /// Keeps an extended attribute that the cluster has set on an inode that it is about to reap.
+    pub(super) fn keep_orphans_xattr(&self, attr: v1::Attr, name: &[u8], value: Bytes) {
+        if attr.nlink == 0 && attr.kind() != FileKind::File {
+            let keep = |it: &mut Removed| it.xattrs.insert(Bytes::copy_from_slice(name), value);
+            self.cx.coherence.nameless.change(attr, keep);
+        }
+    }
+
+    /// Applies a change that the cluster cannot keep. For a regular file its ESTALE
     /// stands: the cluster keeps open files, so the caller came by a path and has to retry.
     fn change_removed(
         &self,

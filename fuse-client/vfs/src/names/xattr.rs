@@ -160,6 +160,9 @@ impl Names {
         if value.len() > XATTR_VALUE_BYTES_MAX {
             return Err(FsError::TooBig.into());
         }
+        if self.keeps_changes(ino) {
+            return self.set_removed_xattr(ino, name, value, how);
+        }
         if name == ACL_ACCESS {
             if let Some(permissions) = only_permissions(&value)
                 && self.set_acl_as_mode(ino, permissions, how, caller).await?
@@ -186,11 +189,17 @@ impl Names {
             Err(Errno::STALE) => return self.set_removed_xattr(ino, name, value, how),
             changed => changed?,
         };
+        if let Some(attr) = changed.reply.attr {
+            self.keep_orphans_xattr(attr, name, value);
+        }
         self.cx.coherence.cache.xattrs_changed(ino, changed.at);
         Ok(())
     }
 
     pub(crate) async fn remove_xattr(&self, ino: u64, name: &[u8], caller: Caller) -> FsResult<()> {
+        if self.keeps_changes(ino) {
+            return self.remove_removed_xattr(ino, name);
+        }
         if self.known_without(ino, name).is_some() {
             return Err(Errno::NODATA);
         }
