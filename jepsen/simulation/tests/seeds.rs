@@ -88,60 +88,63 @@ fn schedules_break_no_promise_when_the_leader_tracks_few_inodes() {
     assert!((1..=20).any(overflows));
 }
 
-#[test]
-fn each_rule_that_is_broken_on_purpose_is_noticed() {
-    for (variant, scene, by) in [
-        ("no-recall", None, ""),
-        ("no-check", Some("reopened-and-silent"), "covering"),
-        ("loose-check", Some("early-close"), "covering"),
-        ("late-under-hold", Some("removal-of-written"), "covering"),
-        ("file-not-named", Some("removal-of-written"), "covering"),
-        ("by-session", Some("lost-session"), ""),
-        ("sent-again", Some("lost-session"), ""),
-        ("forgetful", Some("alone-again"), "refusals"),
-        ("forgetful", Some("crash-in-commit"), ""),
-        ("early-yield", None, ""),
-        ("early-hold", Some("held-again"), "histories"),
-        ("late-waits", Some("crossed"), "liveness"),
-        ("trust-stays", Some("cut-off-writer"), "histories"),
-        ("trust-stays", Some("late-renewal"), "histories"),
-        ("quiet-change", None, ""),
-        ("hasty-writer", Some("leased-reads"), "histories"),
-        ("unreported-open", Some("leased-open"), "open files"),
-        ("hasty-leader", Some("open-across-election"), "open files"),
-        ("hasty-lock", Some("lock-across-election"), "lock"),
-        ("old-report", Some("open-across-election"), "open files"),
-        ("passed-is-closed", Some("open-and-silent"), "open files"),
-        ("overtake", Some("cut-after-close"), "histories"),
-        ("rename-refused", Some("refused-save"), "histories"),
-        ("early-unlock", None, "counter"),
-        ("silent-loss", Some("lost-lock"), "locks"),
-        ("lost-disk", None, "blocks"),
-        ("unshared-buffer", Some("worker-crash"), "writes"),
-        ("lost-attributes", None, "attributes"),
-        ("outage-yield", Some("outage-next-job"), "closes"),
-        ("hasty-close", Some("filled-by-both"), "closes"),
-        ("hasty-close", Some("slow-link"), "backlog"),
-        ("name-first", Some("crash-after-rename"), "published"),
-        ("name-first", Some("crash-after-link"), "published"),
-        (
-            "name-first",
-            Some("crash-after-ancestor-rename"),
-            "published",
-        ),
-        ("listing-waits", Some("outage-listing"), "listings"),
-        ("no-reservation", Some("filled-by-other"), "closes"),
-        ("no-reservation", Some("inodes-limited-late"), ""),
-        ("unfenced", Some("fence-lapses"), "fence"),
-        ("unfenced", Some("fenced-close"), "fence"),
-        ("shared-fate", Some("rejected-name"), "closes"),
-        ("hollow-sync", Some("crash-after-sync"), "closes"),
-        ("uncounted", Some("rejected-data"), "losses"),
-        ("long-grace", Some("idle-clients-vanish"), "bystanders"),
-        ("no-expiry", Some("idle-clients-vanish"), "expiry"),
-        ("hasty-lock", Some("holders-vanish"), "locks"),
-        ("hasty-leader", Some("holders-vanish"), ""),
-    ] {
+/// A variant that breaks a rule, the scene that shows it, and the checker that reports it.
+const BROKEN_RULES: &[(&str, Option<&str>, &str)] = &[
+    ("no-recall", None, ""),
+    ("no-check", Some("reopened-and-silent"), "covering"),
+    ("loose-check", Some("early-close"), "covering"),
+    ("late-under-hold", Some("removal-of-written"), "covering"),
+    ("file-not-named", Some("removal-of-written"), "covering"),
+    ("by-session", Some("lost-session"), ""),
+    ("sent-again", Some("lost-session"), ""),
+    ("forgetful", Some("alone-again"), "refusals"),
+    ("forgetful", Some("crash-in-commit"), ""),
+    ("early-yield", None, ""),
+    ("early-hold", Some("held-again"), "histories"),
+    ("late-waits", Some("crossed"), "liveness"),
+    ("trust-stays", Some("cut-off-writer"), "histories"),
+    ("trust-stays", Some("late-renewal"), "histories"),
+    ("quiet-change", None, ""),
+    ("hasty-writer", Some("leased-reads"), "histories"),
+    ("unreported-open", Some("leased-open"), "open files"),
+    ("hasty-leader", Some("open-across-election"), "open files"),
+    ("hasty-lock", Some("lock-across-election"), "lock"),
+    ("old-report", Some("open-across-election"), "open files"),
+    ("passed-is-closed", Some("open-and-silent"), "open files"),
+    ("overtake", Some("cut-after-close"), "histories"),
+    ("rename-refused", Some("refused-save"), "histories"),
+    ("early-unlock", None, "counter"),
+    ("silent-loss", Some("lost-lock"), "locks"),
+    ("lost-disk", None, "blocks"),
+    ("unshared-buffer", Some("worker-crash"), "writes"),
+    ("lost-attributes", None, "attributes"),
+    ("outage-yield", Some("outage-next-job"), "closes"),
+    ("hasty-close", Some("filled-by-both"), "closes"),
+    ("hasty-close", Some("slow-link"), "backlog"),
+    ("name-first", Some("crash-after-rename"), "published"),
+    ("name-first", Some("crash-after-link"), "published"),
+    (
+        "name-first",
+        Some("crash-after-ancestor-rename"),
+        "published",
+    ),
+    ("listing-waits", Some("outage-listing"), "listings"),
+    ("no-reservation", Some("filled-by-other"), "closes"),
+    ("no-reservation", Some("inodes-limited-late"), ""),
+    ("unfenced", Some("fence-lapses"), "fence"),
+    ("unfenced", Some("fenced-close"), "fence"),
+    ("shared-fate", Some("rejected-name"), "closes"),
+    ("hollow-sync", Some("crash-after-sync"), "closes"),
+    ("uncounted", Some("rejected-data"), "losses"),
+    ("long-grace", Some("idle-clients-vanish"), "bystanders"),
+    ("no-expiry", Some("idle-clients-vanish"), "expiry"),
+    ("hasty-lock", Some("holders-vanish"), "locks"),
+    ("hasty-leader", Some("holders-vanish"), ""),
+];
+
+/// All rules in one test would come close to the limit for a hanging test on a busy machine.
+fn broken_rules_are_noticed(quarter: usize) {
+    for &(variant, scene, by) in BROKEN_RULES.iter().skip(quarter).step_by(4) {
         let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
         let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
         let (is_valid, said) = simulate(&[&broken[..], &scene].concat());
@@ -155,6 +158,26 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
             "{seed} fails without {variant}, too"
         );
     }
+}
+
+#[test]
+fn each_rule_that_is_broken_on_purpose_is_noticed_first_quarter() {
+    broken_rules_are_noticed(0);
+}
+
+#[test]
+fn each_rule_that_is_broken_on_purpose_is_noticed_second_quarter() {
+    broken_rules_are_noticed(1);
+}
+
+#[test]
+fn each_rule_that_is_broken_on_purpose_is_noticed_third_quarter() {
+    broken_rules_are_noticed(2);
+}
+
+#[test]
+fn each_rule_that_is_broken_on_purpose_is_noticed_fourth_quarter() {
+    broken_rules_are_noticed(3);
 }
 
 fn holds(scene: &str, long: u32) {
