@@ -64,14 +64,15 @@ fn a_complete_mirror_lives_on_without_the_source_region() {
     // A mount copies in the background, what was there and what comes.
     let seen = mirror.mount(VOLUME);
     write_files(&written.path, 2, files);
+    let expected = tree(&written.path);
+    // This mount's compaction would make the mirror incomplete again.
+    written.unmount();
     wait_complete(&source, &mirror, VOLUME);
     let status = mirror_status(&mirror, VOLUME).unwrap();
     assert_eq!(status["complete"], status["applied"], "{status}");
     assert_eq!(status["bucket"]["quarantined_segments"], 0, "{status}");
-    let expected = tree(&written.path);
     assert_eq!(tree(&seen.path), expected);
     seen.unmount();
-    written.unmount();
     drop(source);
     drop(theirs);
     // Nothing is cached, and the region that wrote it is gone.
@@ -85,7 +86,8 @@ fn a_complete_mirror_lives_on_without_the_source_region() {
 fn reads_fall_back_to_the_source_and_what_they_bring_becomes_the_copy() {
     support::always_upload();
     let regions = Regions::start(1);
-    let written = regions.source.mount(VOLUME);
+    // Compaction would add to the objects and bytes that are compared below.
+    let written = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
     write_files(&written.path, 3, 15);
     catch_up(&regions.source, &regions.mirror, VOLUME);
     regions.give_bucket(&[]).success();
