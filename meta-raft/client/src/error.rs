@@ -34,7 +34,7 @@ pub enum ClientError {
     #[error("{}", .0.as_str_name())]
     Verdict(FsError),
     /// No leader served it within the deadline; it certainly had no effect.
-    #[error("no metadata leader within {waited:?}: {detail}")]
+    #[error("no response from the metadata cluster within {waited:?}: {detail}")]
     Unavailable {
         /// How long it waited.
         waited: Duration,
