@@ -503,8 +503,7 @@ impl Filesystem for Adapter {
                 .kernel_side()
                 .open(ino.0, (how, flags.0), can_map_direct, caller)
                 .await?;
-            fs.losses()
-                .opened(caching.opened.handle, flags.0, caller.uid);
+            fs.losses().opened(caching.opened.handle, flags.0, caller);
             Ok(caching)
         });
     }
@@ -536,7 +535,7 @@ impl Filesystem for Adapter {
                 .kernel_side()
                 .create(parent.0, &name, modes, exclusive, (how, read), caller)
                 .await?;
-            fs.losses().opened(created.1.handle, flags, caller.uid);
+            fs.losses().opened(created.1.handle, flags, caller);
             Ok(fs.refresher().created(created, flags).await)
         });
     }
@@ -561,7 +560,7 @@ impl Filesystem for Adapter {
                 .kernel_side()
                 .create_unnamed(parent.0, modes, exclusive, caller);
             let created = fs.kernel_side().by_path(&[parent.0], created).await?;
-            fs.losses().opened(created.1.handle, flags, caller.uid);
+            fs.losses().opened(created.1.handle, flags, caller);
             Ok(fs.refresher().created(created, flags).await)
         });
     }
@@ -638,6 +637,9 @@ impl Filesystem for Adapter {
             kill_suidgid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             uid: request.uid().filter(|_| !is_mapped),
         };
+        if let Some(uid) = how.uid {
+            file.note_writer(request.pid(), uid);
+        }
         let (end, is_direct) = (offset + data.len() as u64, lock_owner.is_some());
         if !is_mapped {
             self.fs.refresher().extending(ino.0, handle.0, end);

@@ -44,6 +44,7 @@ mod names;
 mod notices;
 pub mod options;
 mod outbox;
+mod process;
 pub mod shutdown;
 mod space;
 mod staging;

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use futures::future::BoxFuture;
 
 use crate::cause::Cause;
-use crate::data::handle::FileHandle;
+use crate::data::handle::{FileHandle, UsedBy};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
 use crate::ledger::{Flag, Ledger, Loss};
 use crate::log::Opener;
 use crate::names::sync::Scope;
+use crate::types::Caller;
 
 /// A file or directory that has lost acknowledged changes.
 #[derive(Clone, Debug)]
@@ -69,10 +70,11 @@ impl<'a> Losses<'a> {
         Ok(())
     }
 
-    /// Follows an open by `uid` with these flags.
-    pub fn opened(self, handle: u64, flags: i32, uid: u32) {
-        let updates = flags & libc::O_ACCMODE == libc::O_RDWR;
+    /// Follows an open with these flags.
+    pub fn opened(self, handle: u64, flags: i32, caller: Caller) {
+        let (uid, updates) = (caller.uid, flags & libc::O_ACCMODE == libc::O_RDWR);
         if let Ok(file) = self.fs.kernel.files.get(handle) {
+            *file.used_by.lock() = UsedBy::opener(caller.pid);
             file.opener.get_or_init(|| Opener { uid, updates });
             file.record();
         }

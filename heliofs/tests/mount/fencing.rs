@@ -1,8 +1,9 @@
 //! What a mount may still write after it has lost its session and its locks.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
+use std::process::{Command, Stdio};
 
 use nix::fcntl::{OFlag, openat};
 use nix::sys::signal::{Signal, kill};
@@ -160,6 +161,64 @@ fn assert_keeps_the_pages_of_a_bystander(lose: fn(&Cluster, &Mount)) {
     for (name, .., content) in files {
         assert_eq!(fs::read_to_string(other.join(name)).unwrap(), content);
     }
+}
+
+/// A daemon opens one of its lock and its data as root, and the other after changing its user.
+fn assert_stops_a_daemon(lose: fn(&Cluster, &Mount)) {
+    const DAEMON: &str = "
+import errno, fcntl, os, sys
+first = os.open(sys.argv[1], os.O_RDWR)
+os.setuid(65534)
+files = {sys.argv[1]: first, sys.argv[2]: os.open(sys.argv[2], os.O_RDWR)}
+fcntl.lockf(files['lock'], fcntl.LOCK_EX)
+os.write(files['data'], b'synced')
+os.fsync(files['data'])
+input('ready')
+try:
+    os.write(files['data'], b'late')
+    sys.exit('the write has succeeded')
+except OSError as error:
+    assert error.errno == errno.EIO
+";
+    for order in [["lock", "data"], ["data", "lock"]] {
+        let cluster = without_expiry(1);
+        let mount = Mount::of(&cluster, "vol", &["-o", "allow_other"]);
+        for name in order {
+            fs::write(mount.join(name), "").unwrap();
+            fs::set_permissions(mount.join(name), Permissions::from_mode(0o666)).unwrap();
+        }
+        let mut python = Command::new("python3");
+        python
+            .args(["-c", DAEMON])
+            .args(order)
+            .current_dir(&mount.path);
+        let mut daemon = python
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        daemon
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut [0; 5])
+            .unwrap();
+        lose(&cluster, &mount);
+        daemon.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+        assert!(daemon.wait().unwrap().success(), "{order:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_lost_write_lock_stops_a_daemon_that_has_changed_its_user() {
+    assert_stops_a_daemon(lose_session);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_lost_write_lock_stops_a_daemon_that_has_changed_its_user_in_a_crash() {
+    assert_stops_a_daemon(lose_session_in_a_crash);
 }
 
 #[test]

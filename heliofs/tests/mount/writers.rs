@@ -139,29 +139,62 @@ input('written')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     );
 }
 
+/// The services take their lock as root. One keeps that user, and one writes in a second thread.
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_killed_service_does_not_overwrite_a_standby_that_had_the_file_open() {
+    let cluster = without_expiry(1);
+    let here = Mount::of(&cluster, "vol", &[SLOW, &["-o", "allow_other"]].concat());
+    let script = "
+for user, threaded in (0, False), (65534, False), (65534, True):
+    subprocess.run(['sh', '-c', 'touch lock; printf 0 >data; chmod 666 data'], check=True)
+    primary = subprocess.Popen([sys.executable, '-c', f'''
+import fcntl, os, threading
+fcntl.lockf(os.open('lock', os.O_RDWR), fcntl.LOCK_EX)
+os.setuid({user})
+def work():
+    data = os.open('data', os.O_RDWR)
+    input('locked')
+    os.write(data, b'1' * {4 * SIZE})
+    input('written')
+threading.Thread(target=work).start() if {threaded} else work()'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert primary.stdout.read(6) == b'locked'
+    lock, data = (os.open(f'{there}/{name}', os.O_RDWR) for name in ('lock', 'data'))
+    os.write(primary.stdin.fileno(), os.linesep.encode())
+    assert primary.stdout.read(7) == b'written'
+    primary.kill()
+    fcntl.lockf(lock, fcntl.LOCK_EX)
+    os.pwrite(data, b'2', 0)
+    os.fsync(data)
+    primary.wait()
+    assert read('data') == b'2' + b'1' * (4 * SIZE - 1), (user, threaded)
+    os.close(data), os.close(lock)
+";
+    run(script, &here, &cluster.mount("vol"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_close_that_ends_a_lock_leaves_the_files_of_other_processes_alone() {
     on_two_hosts(
         "
-subprocess.run(['sh', '-c', 'touch lock; printf 0 >data'], check=True)
-primary = subprocess.Popen([sys.executable, '-c', f'''
+subprocess.run(['touch', 'lock', 'unflushed'], check=True)
+other = subprocess.Popen([sys.executable, '-c', f'''
 import fcntl, os
-fcntl.lockf(os.open('lock', os.O_RDWR), fcntl.LOCK_EX)
-data = os.open('data', os.O_RDWR)
-input('locked')
-os.write(data, b'1' * {4 * SIZE})
-input('written')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-assert primary.stdout.read(6) == b'locked'
-lock, data = (os.open(f'{there}/{name}', os.O_RDWR) for name in ('lock', 'data'))
-os.write(primary.stdin.fileno(), os.linesep.encode())
-assert primary.stdout.read(7) == b'written'
-primary.kill()
+leased = os.open('leased', os.O_RDWR | os.O_CREAT)
+os.write(leased, b'x')
+os.fsync(leased)
+fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+os.write(os.open('unflushed', os.O_WRONLY), b'x')
+input('ready')
+assert fcntl.fcntl(leased, fcntl.F_GETLEASE) == fcntl.F_WRLCK'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+assert other.stdout.read(5) == b'ready'
+lock = os.open('lock', os.O_RDWR)
 fcntl.lockf(lock, fcntl.LOCK_EX)
-os.pwrite(data, b'2', 0)
-os.fsync(data)
-primary.wait()
-assert read('data') == b'2' + b'1' * (4 * SIZE - 1)
+os.close(lock)
+size = os.stat(f'{there}/unflushed').st_size
+other.communicate(os.linesep.encode())
+assert (size, other.returncode) == (0, 0), (size, other.returncode)
 ",
     );
 }

@@ -522,10 +522,10 @@ impl Session {
         locked.into_iter().map(Ino).collect()
     }
 
-    /// Those of [`Session::locked`] that have a write lock.
+    /// The write locks on the inodes of [`Session::locked`].
     #[doc(hidden)]
-    pub fn write_locked(&self) -> Vec<u64> {
-        self.shared().state.lock().write_locked()
+    pub fn write_locks(&self) -> Vec<v1::Lock> {
+        self.shared().state.lock().write_locks()
     }
 
     /// Answers a recall: everything that was written under the lease is committed, or can't be.

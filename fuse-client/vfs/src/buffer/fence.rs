@@ -38,7 +38,8 @@ impl Progress {
 /// The locks that have ended with the session.
 pub(crate) struct Fence {
     pub(crate) locked: HashSet<u64>,
-    /// Who had opened the descriptors that took write locks. `None` stands for an unknown user.
+    /// Who had opened the descriptors that took write locks, and as whom their processes run now,
+    /// because a daemon may lock before it changes its user. `None` stands for an unknown user.
     /// Such a lock may have protected any other file of that user, such as the log of a database.
     pub(crate) users: HashSet<Option<u32>>,
 }
@@ -48,13 +49,24 @@ impl Fence {
         !self.users.is_empty()
     }
 
-    /// Whether a descriptor that `user` has opened fails until it is closed.
-    pub(crate) fn stops(&self, ino: u64, is_writable: bool, user: Option<u32>) -> bool {
-        let may_have_locked = match user {
+    fn may_have_locked(&self, user: Option<u32>) -> bool {
+        match user {
             Some(_) => self.users.contains(&user) || self.users.contains(&None),
             None => self.had_write_lock(),
-        };
-        self.locked.contains(&ino) || is_writable && may_have_locked
+        }
+    }
+
+    /// Whether a descriptor with this opener and this other writer fails until it is closed.
+    pub(crate) fn stops(
+        &self,
+        ino: u64,
+        is_writable: bool,
+        opener: Option<u32>,
+        writer: Option<u32>,
+    ) -> bool {
+        self.locked.contains(&ino)
+            || is_writable
+                && (self.may_have_locked(opener) || self.may_have_locked(writer.or(opener)))
     }
 
     /// Fails if the data must not commit even to an unchanged file, because it would appear while
@@ -63,9 +75,7 @@ impl Fence {
         let is_stopped = match progress {
             Progress::Staged => false,
             Progress::Closed => self.locked.contains(&ino),
-            Progress::Written { opener, writer } => {
-                self.stops(ino, true, opener) || self.stops(ino, true, writer.or(opener))
-            }
+            Progress::Written { opener, writer } => self.stops(ino, true, opener, writer),
         };
         if is_stopped {
             return Err(Overtaken::Unlocked);
@@ -94,7 +104,7 @@ mod tests {
                     },
                 )
                 .is_ok();
-            assert_eq!(stays, !fence.stops(ino, true, opener));
+            assert_eq!(stays, !fence.stops(ino, true, opener, None));
             stays
         };
         assert!(stays(&[Some(0)], 8, Some(99)));

@@ -10,6 +10,37 @@ use crate::errno::Errno;
 use crate::inode::Inode;
 use crate::log::{Entry, OpenFile, Opener, Record};
 
+/// Which thread uses a handle. Its opener counts only until the first write, because a parent may
+/// open a file for its child.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum UsedBy {
+    /// The handle is inherited from another worker, or its threads are in another PID namespace.
+    #[default]
+    Unknown,
+    Opener(u32),
+    Writer(u32),
+    SeveralWriters,
+}
+
+impl UsedBy {
+    pub(crate) fn opener(thread: u32) -> Self {
+        if thread == 0 {
+            Self::Unknown
+        } else {
+            Self::Opener(thread)
+        }
+    }
+
+    fn and_writer(self, thread: u32) -> Self {
+        match self {
+            Self::Unknown => self,
+            Self::Opener(_) => Self::Writer(thread),
+            Self::Writer(earlier) if earlier == thread => self,
+            Self::Writer(_) | Self::SeveralWriters => Self::SeveralWriters,
+        }
+    }
+}
+
 /// An open file.
 #[derive(Debug)]
 pub struct FileHandle {
@@ -21,6 +52,9 @@ pub struct FileHandle {
     pub(crate) is_writable: bool,
     /// It is not known without a kernel, or after a hand-off from an earlier release.
     pub(crate) opener: OnceLock<Opener>,
+    /// The last user besides the opener who has written through it.
+    pub(crate) other_writer: Mutex<Option<u32>>,
+    pub(crate) used_by: Mutex<UsedBy>,
     /// A write through it has asked for O_SYNC or O_DSYNC.
     #[doc(hidden)]
     pub syncs_writes: AtomicBool,
@@ -58,10 +92,24 @@ impl FileHandle {
                 ino: self.inode.ino,
                 is_writable: self.is_writable,
                 opener: self.opener.get().copied(),
+                other_writer: *self.other_writer.lock(),
                 syncs_writes: self.syncs_writes.load(Ordering::Relaxed),
                 is_broken,
                 ..OpenFile::default()
             }));
+        }
+    }
+
+    /// Comes before a `write` by this thread and user.
+    #[doc(hidden)]
+    pub fn note_writer(&self, thread: u32, uid: u32) {
+        {
+            let mut used_by = self.used_by.lock();
+            *used_by = used_by.and_writer(thread);
+        }
+        let is_other = self.user() != Some(uid);
+        if is_other && self.other_writer.lock().replace(uid) != Some(uid) {
+            self.record();
         }
     }
 

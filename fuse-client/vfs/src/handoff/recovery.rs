@@ -149,7 +149,8 @@ impl Crashed {
     fn fence(&mut self) {
         let fence = self.replay.fence();
         for file in &mut self.replay.snapshot.files {
-            file.is_broken |= fence.stops(file.ino, file.is_writable, file.opener.map(|it| it.uid));
+            let opener = file.opener.map(|it| it.uid);
+            file.is_broken |= fence.stops(file.ino, file.is_writable, opener, file.other_writer);
         }
         self.coherence.fence_inherited(&fence);
     }

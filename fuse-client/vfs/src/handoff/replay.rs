@@ -14,6 +14,7 @@ use crate::deferred::log::Backlog;
 use crate::deferred::queue::Queued;
 use crate::ledger::{Loss, LostName};
 use crate::log::{Contents, OpenFile, Record, SavedLoss};
+use crate::process::user_of;
 
 /// The state of a worker. One that has paused has no dirty files and an empty backlog.
 pub(crate) struct Replay {
@@ -92,6 +93,12 @@ impl Replay {
             .locks
             .iter()
             .filter(|it| it.kind() == v1::LockKind::Write);
+        users.extend(
+            write_locks
+                .clone()
+                .filter_map(|it| user_of(it.pid))
+                .map(Some),
+        );
         for ino in write_locks.map(|it| it.ino).collect::<BTreeSet<u64>>() {
             let files = self.snapshot.files.iter();
             let mut lockers = files

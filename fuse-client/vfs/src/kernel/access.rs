@@ -10,7 +10,8 @@ use super::file::OpenHow;
 use super::refresh::Caching;
 use crate::coherence::view::{Access, access};
 use crate::errno::{Errno, FsResult};
-use crate::names::xattr::{ACL_ACCESS, groups_of};
+use crate::names::xattr::ACL_ACCESS;
+use crate::process::groups_of;
 use crate::types::Caller;
 
 /// Tags of ACL entries. Source: linux/posix_acl.h.

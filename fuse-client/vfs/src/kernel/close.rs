@@ -1,6 +1,6 @@
 //! What `close` flushes. It returns before the data is committed only if that is sure to succeed soon.
 
-use std::collections::BTreeMap;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -9,10 +9,12 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
 use super::Kernel;
+use crate::buffer::fence::Fence;
 use crate::cancel;
-use crate::data::handle::FileHandle;
+use crate::data::handle::{FileHandle, UsedBy};
 use crate::errno::FsResult;
 use crate::inode::Inode;
+use crate::process::{process_of, user_of};
 
 impl Kernel {
     pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
@@ -61,31 +63,49 @@ impl Kernel {
         synced
     }
 
-    /// Flushes the other files that the user of `locked` has open for writing, before a `close` ends
-    /// a write lock. A process that exits closes its descriptors in the order of their numbers, and
+    /// Flushes the other files that `process` may have written, before a `close` ends its write lock
+    /// on `locked`. A process that exits closes its descriptors in the order of their numbers, and
     /// the next holder of the lock may have those files open already.
-    pub(super) async fn flush_protected_files(&self, locked: &FileHandle) {
-        let is_protected = |file: &Arc<FileHandle>| {
-            let users = file.user().zip(locked.user());
-            file.is_writable
-                && file.inode.ino != locked.inode.ino
-                && users.is_none_or(|(one, other)| one == other)
-                && !self.cx.holds_write_lease(file.inode.ino)
+    pub(super) async fn flush_protected_files(&self, locked: &FileHandle, process: u32) {
+        let fence = &Fence {
+            locked: HashSet::new(),
+            users: HashSet::from([locked.user(), user_of(process).or(locked.user())]),
         };
-        let files = self.files.all().into_iter().filter(is_protected);
-        let inodes = BTreeMap::from_iter(files.map(|it| (it.inode.ino, it.inode.clone())));
-        let flush = |inode: Arc<Inode>| async move {
-            let mut flushed = self.write_back_mappings(inode.ino).await;
+        let is_of_its_user = |file: &FileHandle| {
+            fence.stops(file.inode.ino, true, file.user(), *file.other_writer.lock())
+        };
+        let flush = |file: Arc<FileHandle>| async move {
+            let inode = &file.inode;
+            let used_by = *file.used_by.lock();
+            let mut flushed = Ok(());
+            match used_by {
+                UsedBy::Opener(thread) | UsedBy::Writer(thread) => match process_of(thread) {
+                    // A probe would break the lease of any other process.
+                    Some(its) if its == process => {
+                        flushed = self.write_back_for(&file, thread).await;
+                    }
+                    Some(_) if process != 0 => return,
+                    // The other threads of a process end before it closes its files.
+                    _ => {}
+                },
+                UsedBy::SeveralWriters => {}
+                UsedBy::Unknown if is_of_its_user(&file) => {}
+                UsedBy::Unknown => return,
+            }
             if !inode.state().data.is_empty() {
-                flushed = self.data.flush(&inode).await.and(flushed);
+                flushed = self.data.flush(inode).await.and(flushed);
             }
             // The data stays with its file, whose own `close` or `msync` reports a loss.
             if let Err(error) = flushed {
                 tracing::warn!(ino = inode.ino, %error, "cannot flush a file before a lock ends");
-                self.data.protect(&inode).await;
+                self.data.protect(inode).await;
             }
         };
-        join_all(inodes.into_values().map(flush)).await;
+        let others = self.files.all().into_iter().filter(|file| {
+            let ino = file.inode.ino;
+            file.is_writable && ino != locked.inode.ino && !self.cx.holds_write_lease(ino)
+        });
+        join_all(others.map(flush)).await;
     }
 
     /// A reader does not wait for another program's data, unless its close can end a lock.

@@ -79,6 +79,8 @@ impl Kernel {
             read_ahead: Mutex::new(ReadAhead::new(options)),
             is_writable: file.is_writable,
             opener: file.opener.map_or_else(OnceLock::new, OnceLock::from),
+            other_writer: Mutex::new(file.other_writer),
+            used_by: Mutex::default(),
             syncs_writes: AtomicBool::new(file.syncs_writes),
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(file.is_broken),

@@ -19,6 +19,7 @@ use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::handoff::record_session;
 use crate::log::{Entry, LockOwner, Log, OpenFile, Record};
+use crate::process::user_of;
 use crate::types::Caller;
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
@@ -299,12 +300,12 @@ impl Kernel {
         let (lockers, session) = (self.lockers.lock(), self.cx.session());
         let locked: HashSet<u64> = session.locked().iter().map(|ino| ino.0).collect();
         let unknown = HashSet::from([None]);
-        let write_locked = session.write_locked().into_iter();
-        let users = write_locked.flat_map(|ino| lockers.get(&ino).unwrap_or(&unknown));
-        Fence {
-            users: users.copied().collect(),
-            locked,
+        let mut users = HashSet::new();
+        for lock in session.write_locks() {
+            users.extend(lockers.get(&lock.ino).unwrap_or(&unknown));
+            users.extend(user_of(lock.pid).map(Some));
         }
+        Fence { locked, users }
     }
 
     #[inline(never)]
@@ -374,7 +375,7 @@ impl Kernel {
         let mut flushed = Ok(());
         if self.locked_ranges.strongest(inode.ino, lock) == v1::LockKind::Write {
             self.outbox.hasten();
-            flushed = self.write_back_for(file, caller).await;
+            flushed = self.write_back_for(file, caller.pid).await;
         }
         // SQLite changes its mapped index in every transaction. While no other host has the file
         // open, the recall of the delegation commits such pages soon enough.
@@ -482,19 +483,12 @@ impl Kernel {
         (handle, ino): (u64, u64),
         process: u64,
     ) -> FsResult<()> {
-        let whole = LockRange {
-            owner: process,
-            kind: v1::LockKind::Unlock,
-            start: 0,
-            end: u64::MAX,
-            flock: false,
-            pid: 0,
-        };
+        let is_its_own = |it: &v1::Lock| (it.ino, it.owner, it.flock) == (ino, process, false);
         if self.locks.are_held(ino, process, false)
-            && self.locked_ranges.strongest(ino, &whole) == v1::LockKind::Write
+            && let Some(lock) = self.cx.session().write_locks().into_iter().find(is_its_own)
             && let Ok(file) = self.file(handle)
         {
-            Box::pin(self.flush_protected_files(&file)).await;
+            Box::pin(self.flush_protected_files(&file, lock.pid)).await;
         }
         // Also for locks of the file: they may end with this close, and the kernel does not wait for that.
         let stored = match self.locks.may_end((handle, ino), process) {

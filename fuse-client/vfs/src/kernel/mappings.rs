@@ -15,7 +15,6 @@ use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
 use crate::names::namespace::Looked;
 use crate::names::sync::Scope;
-use crate::types::Caller;
 
 impl Kernel {
     /// Whether the kernel can have dirty pages of the file.
@@ -64,8 +63,8 @@ impl Kernel {
         written.into_iter().collect()
     }
 
-    /// Like [`Self::write_back_mappings`], but without breaking a lease of the `caller`.
-    pub(super) async fn write_back_for(&self, file: &FileHandle, caller: Caller) -> FsResult<()> {
+    /// Like [`Self::write_back_mappings`], but without breaking a lease of `thread`.
+    pub(super) async fn write_back_for(&self, file: &FileHandle, thread: u32) -> FsResult<()> {
         let ino = file.inode.ino;
         if !self.may_have_dirty_pages(ino) {
             return Ok(());
@@ -75,7 +74,7 @@ impl Kernel {
             let mut descriptors = file.descriptors.lock().clone();
             let looked = self.cx.runtime.spawn_blocking(move || {
                 (
-                    file_lease::is_held(caller.pid, ino, &mut descriptors),
+                    file_lease::is_held(thread, ino, &mut descriptors),
                     descriptors,
                 )
             });

@@ -12,6 +12,7 @@ use meta_client::ClientError;
 
 use super::Names;
 use crate::errno::{Errno, FsResult};
+use crate::process::groups_of;
 use crate::types::AttrChange;
 use crate::types::Caller;
 
@@ -160,9 +161,6 @@ impl Names {
         if value.len() > XATTR_VALUE_BYTES_MAX {
             return Err(FsError::TooBig.into());
         }
-        if self.keeps_changes(ino) {
-            return self.set_removed_xattr(ino, name, value, how);
-        }
         if name == ACL_ACCESS {
             if let Some(permissions) = only_permissions(&value)
                 && self.set_acl_as_mode(ino, permissions, how, caller).await?
@@ -170,6 +168,9 @@ impl Names {
                 return Ok(());
             }
             self.data.settle_attributes(ino).await?;
+        }
+        if self.keeps_changes(ino) {
+            return self.set_removed_xattr(ino, name, value, how);
         }
         if (name == CAPABILITY || heliofs_proto::names::describes_content(name))
             && let Some(inode) = self.cx.coherence.inodes.get(ino)
@@ -237,21 +238,6 @@ pub(super) fn is_outsider(caller: Caller, attr: &v1::Attr) -> bool {
 /// The groups of a thread, as /proc tells; empty when it can't be known (then the caller counts as outside of the group).
 fn supplementary_groups(pid: u32) -> Vec<u32> {
     groups_of(pid).unwrap_or_default()
-}
-
-/// The supplementary groups of a thread, if /proc shows it.
-pub(crate) fn groups_of(pid: u32) -> Option<Vec<u32>> {
-    // In the /proc of another PID namespace, the number is some other thread's.
-    if std::fs::read_link("/proc/self").ok()?.to_str()? != std::process::id().to_string() {
-        return None;
-    }
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("Groups:"))?;
-    line.split_whitespace()
-        .map(|group| group.parse().ok())
-        .collect()
 }
 
 #[cfg(test)]

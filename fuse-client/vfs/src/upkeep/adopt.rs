@@ -36,7 +36,8 @@ impl Upkeep {
         let epoch = self.cx.epoch();
         let files = self.kernel.files.all();
         for file in &files {
-            if fence.stops(file.inode.ino, file.is_writable, file.user()) {
+            let writer = *file.other_writer.lock();
+            if fence.stops(file.inode.ino, file.is_writable, file.user(), writer) {
                 file.lose_lock();
             }
         }

@@ -522,10 +522,10 @@ impl State {
         self.locks.inos()
     }
 
-    pub(super) fn write_locked(&self) -> Vec<u64> {
+    pub(super) fn write_locks(&self) -> Vec<v1::Lock> {
         let locks = self.locks.held().into_iter().filter_map(|held| held.lock);
         let locks = locks.filter(|lock| lock.kind() == v1::LockKind::Write);
-        locks.map(|lock| lock.ino).collect()
+        locks.collect()
     }
 
     /// Whether an owner holds, or is asking for, locks on an inode.
