@@ -1,6 +1,9 @@
 //! What /proc shows of the threads that make calls. It shows nothing of a thread that has ended, or
 //! of one outside the mount's PID namespace, which the kernel numbers 0.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
+
 /// The numbers in one line of proc_pid_status(5).
 fn status(thread: u32, field: &str) -> Option<Vec<u32>> {
     // In the /proc of another PID namespace, the number is some other thread's.
@@ -27,4 +30,36 @@ pub(crate) fn process_of(thread: u32) -> Option<u32> {
 /// The user as whom a thread accesses files now.
 pub(crate) fn user_of(thread: u32) -> Option<u32> {
     status(thread, "Uid:")?.last().copied()
+}
+
+/// Every process with its parent.
+fn parents() -> Vec<(u32, u32)> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let processes = entries.filter_map(|it| it.file_name().to_str()?.parse().ok());
+    let with_parent = |process| Some((process, *status(process, "PPid:")?.first()?));
+    processes.filter_map(with_parent).collect()
+}
+
+/// The [users](crate::buffer::fence::Fence::users) for whom write locks count. Each lock is given
+/// as the user who opened its descriptor, and the process that took it.
+pub(crate) fn users_of_locks(locks: HashSet<(Option<u32>, u32)>) -> HashSet<Option<u32>> {
+    let (mut users, parents) = (HashSet::new(), LazyCell::new(parents));
+    for (opener, process) in locks {
+        users.insert(opener);
+        // A process that has exited has no descriptors, and its children have another parent.
+        if status(process, "FDSize:").is_none_or(|size| size == [0]) {
+            if opener == Some(0) {
+                // Root may have left the lock to a daemon of any user.
+                users.insert(None);
+            }
+            continue;
+        }
+        let (mut family, mut others) = (vec![process], parents.clone());
+        while let Some(member) = family.pop() {
+            users.extend(user_of(member).map(Some));
+            let children = others.extract_if(.., |(_, parent)| *parent == member);
+            family.extend(children.map(|(child, _)| child));
+        }
+    }
+    users
 }

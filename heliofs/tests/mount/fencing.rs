@@ -163,35 +163,50 @@ fn assert_keeps_the_pages_of_a_bystander(lose: fn(&Cluster, &Mount)) {
     }
 }
 
-/// A daemon opens one of its lock and its data as root, and the other after changing its user.
+/// Each daemon starts as root, and gets its lock, its user and its data in another order.
 fn assert_stops_a_daemon(lose: fn(&Cluster, &Mount)) {
     const DAEMON: &str = "
 import errno, fcntl, os, sys
-first = os.open(sys.argv[1], os.O_RDWR)
-os.setuid(65534)
-files = {sys.argv[1]: first, sys.argv[2]: os.open(sys.argv[2], os.O_RDWR)}
-fcntl.lockf(files['lock'], fcntl.LOCK_EX)
-os.write(files['data'], b'synced')
-os.fsync(files['data'])
+for step in sys.argv[1].split():
+    if step == 'lock':
+        fcntl.flock(os.open('lock', os.O_RDWR), fcntl.LOCK_EX)
+    elif step == 'open':
+        data = os.open('data', os.O_RDWR)
+    elif step == 'setuid':
+        os.setresuid(65534, 65534, 0)
+    elif step == 'write':
+        os.write(data, b'synced')
+        os.fsync(data)
+    elif step == 'share':
+        if not os.fork():
+            os.seteuid(0), os.setuid(65533), os.write(data, b'synced'), os.fsync(data), os._exit(0)
+        assert os.wait()[1] == 0
+    elif step == 'spawn' and os.fork():
+        os.wait(), os._exit(0)
+    elif step == 'daemonize':
+        gone, alive = os.pipe()
+        os.fork() and os._exit(0)
+        os.close(alive), os.read(gone, 1)
 input('ready')
 try:
-    os.write(files['data'], b'late')
-    sys.exit('the write has succeeded')
+    os.write(data, b'late')
 except OSError as error:
-    assert error.errno == errno.EIO
+    print(errno.errorcode[error.errno])
 ";
-    for order in [["lock", "data"], ["data", "lock"]] {
+    for steps in [
+        "lock setuid open write",
+        "open setuid lock write share",
+        "lock spawn setuid open write",
+        "lock daemonize setuid open write",
+    ] {
         let cluster = without_expiry(1);
         let mount = Mount::of(&cluster, "vol", &["-o", "allow_other"]);
-        for name in order {
+        for name in ["lock", "data"] {
             fs::write(mount.join(name), "").unwrap();
             fs::set_permissions(mount.join(name), Permissions::from_mode(0o666)).unwrap();
         }
         let mut python = Command::new("python3");
-        python
-            .args(["-c", DAEMON])
-            .args(order)
-            .current_dir(&mount.path);
+        python.args(["-c", DAEMON, steps]).current_dir(&mount.path);
         let mut daemon = python
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -205,7 +220,8 @@ except OSError as error:
             .unwrap();
         lose(&cluster, &mount);
         daemon.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
-        assert!(daemon.wait().unwrap().success(), "{order:?}");
+        let said = daemon.wait_with_output().unwrap().stdout;
+        assert_eq!(String::from_utf8_lossy(&said), "EIO\n", "{steps}");
     }
 }
 

@@ -175,6 +175,37 @@ threading.Thread(target=work).start() if {threaded} else work()'''], stdin=subpr
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_close_that_ends_a_lock_flushes_a_mapping_whoever_has_opened_its_file() {
+    on_two_hosts(
+        "
+subprocess.run(['truncate', '-s', str(SIZE), 'lock', 'inherited', 'of-a-thread'], check=True)
+opened = {'inherited': os.open('inherited', os.O_RDWR)}
+thread = threading.Thread(target=lambda: opened.update({'of-a-thread': os.open('of-a-thread', os.O_RDWR)}))
+thread.start(), thread.join()
+child = subprocess.Popen([sys.executable, '-c', f'''
+import fcntl, mmap, os
+lock = os.open('lock', os.O_RDWR)
+fcntl.lockf(lock, fcntl.LOCK_EX)
+mappings = [mmap.mmap(fd, 0) for fd in {list(opened.values())}]
+input('locked')
+for pages in mappings:
+    pages[0:1] = b'x'
+os.close(lock)
+input('closed')'''], stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=opened.values())
+assert child.stdout.read(6) == b'locked'
+readers = {name: os.open(f'{there}/{name}', os.O_RDONLY) for name in opened}
+os.write(child.stdin.fileno(), os.linesep.encode())
+assert child.stdout.read(6) == b'closed'
+for name, fd in readers.items():
+    os.fsync(fd)
+    assert os.pread(fd, 1, 0) == b'x', name
+child.communicate(os.linesep.encode())
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_close_that_ends_a_lock_leaves_the_files_of_other_processes_alone() {
     on_two_hosts(
         "

@@ -38,8 +38,8 @@ impl Progress {
 /// The locks that have ended with the session.
 pub(crate) struct Fence {
     pub(crate) locked: HashSet<u64>,
-    /// Who had opened the descriptors that took write locks, and as whom their processes run now,
-    /// because a daemon may lock before it changes its user. `None` stands for an unknown user.
+    /// Who had opened the descriptors that took write locks, and as whom their processes and those
+    /// processes' descendants run now. `None` stands for an unknown user.
     /// Such a lock may have protected any other file of that user, such as the log of a database.
     pub(crate) users: HashSet<Option<u32>>,
 }
@@ -56,17 +56,16 @@ impl Fence {
         }
     }
 
-    /// Whether a descriptor with this opener and this other writer fails until it is closed.
+    /// Whether a descriptor with this opener and these other writers fails until it is closed.
     pub(crate) fn stops(
         &self,
         ino: u64,
         is_writable: bool,
         opener: Option<u32>,
-        writer: Option<u32>,
+        writers: &[u32],
     ) -> bool {
-        self.locked.contains(&ino)
-            || is_writable
-                && (self.may_have_locked(opener) || self.may_have_locked(writer.or(opener)))
+        let mut users = writers.iter().copied().map(Some).chain([opener]);
+        self.locked.contains(&ino) || is_writable && users.any(|it| self.may_have_locked(it))
     }
 
     /// Fails if the data must not commit even to an unchanged file, because it would appear while
@@ -75,7 +74,9 @@ impl Fence {
         let is_stopped = match progress {
             Progress::Staged => false,
             Progress::Closed => self.locked.contains(&ino),
-            Progress::Written { opener, writer } => self.stops(ino, true, opener, writer),
+            Progress::Written { opener, writer } => {
+                self.stops(ino, true, opener, writer.as_slice())
+            }
         };
         if is_stopped {
             return Err(Overtaken::Unlocked);
@@ -104,7 +105,7 @@ mod tests {
                     },
                 )
                 .is_ok();
-            assert_eq!(stays, !fence.stops(ino, true, opener, None));
+            assert_eq!(stays, !fence.stops(ino, true, opener, &[]));
             stays
         };
         assert!(stays(&[Some(0)], 8, Some(99)));

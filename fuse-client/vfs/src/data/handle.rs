@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use blockstore::{ReadAhead, StoreError};
 use parking_lot::Mutex;
 
+use crate::buffer::fence::Fence;
 use crate::errno::Errno;
 use crate::inode::Inode;
 use crate::log::{Entry, OpenFile, Opener, Record};
@@ -19,7 +20,8 @@ pub(crate) enum UsedBy {
     Unknown,
     Opener(u32),
     Writer(u32),
-    SeveralWriters,
+    /// This one has written last.
+    SeveralWriters(u32),
 }
 
 impl UsedBy {
@@ -31,12 +33,19 @@ impl UsedBy {
         }
     }
 
+    pub(crate) fn thread(self) -> Option<u32> {
+        match self {
+            Self::Unknown => None,
+            Self::Opener(it) | Self::Writer(it) | Self::SeveralWriters(it) => Some(it),
+        }
+    }
+
     fn and_writer(self, thread: u32) -> Self {
         match self {
             Self::Unknown => self,
             Self::Opener(_) => Self::Writer(thread),
             Self::Writer(earlier) if earlier == thread => self,
-            Self::Writer(_) | Self::SeveralWriters => Self::SeveralWriters,
+            Self::Writer(_) | Self::SeveralWriters(_) => Self::SeveralWriters(thread),
         }
     }
 }
@@ -52,8 +61,8 @@ pub struct FileHandle {
     pub(crate) is_writable: bool,
     /// It is not known without a kernel, or after a hand-off from an earlier release.
     pub(crate) opener: OnceLock<Opener>,
-    /// The last user besides the opener who has written through it.
-    pub(crate) other_writer: Mutex<Option<u32>>,
+    /// The users besides the opener who have written through it.
+    pub(crate) other_writers: Mutex<Vec<u32>>,
     pub(crate) used_by: Mutex<UsedBy>,
     /// A write through it has asked for O_SYNC or O_DSYNC.
     #[doc(hidden)]
@@ -79,6 +88,12 @@ impl FileHandle {
         self.opener.get().map(|it| it.uid)
     }
 
+    /// Whether it fails if these locks are lost.
+    pub(crate) fn is_stopped_by(&self, fence: &Fence) -> bool {
+        let writers = self.other_writers.lock();
+        fence.stops(self.inode.ino, self.is_writable, self.user(), &writers)
+    }
+
     /// Brings its record in the log up to date.
     pub(crate) fn record(&self) {
         let mut entry = self.entry.lock();
@@ -92,7 +107,7 @@ impl FileHandle {
                 ino: self.inode.ino,
                 is_writable: self.is_writable,
                 opener: self.opener.get().copied(),
-                other_writer: *self.other_writer.lock(),
+                other_writers: self.other_writers.lock().clone(),
                 syncs_writes: self.syncs_writes.load(Ordering::Relaxed),
                 is_broken,
                 ..OpenFile::default()
@@ -107,8 +122,10 @@ impl FileHandle {
             let mut used_by = self.used_by.lock();
             *used_by = used_by.and_writer(thread);
         }
-        let is_other = self.user() != Some(uid);
-        if is_other && self.other_writer.lock().replace(uid) != Some(uid) {
+        let mut others = self.other_writers.lock();
+        if self.user() != Some(uid) && !others.contains(&uid) {
+            others.push(uid);
+            drop(others);
             self.record();
         }
     }

@@ -150,7 +150,7 @@ impl Crashed {
         let fence = self.replay.fence();
         for file in &mut self.replay.snapshot.files {
             let opener = file.opener.map(|it| it.uid);
-            file.is_broken |= fence.stops(file.ino, file.is_writable, opener, file.other_writer);
+            file.is_broken |= fence.stops(file.ino, file.is_writable, opener, &file.other_writers);
         }
         self.coherence.fence_inherited(&fence);
     }

@@ -14,7 +14,7 @@ use crate::deferred::log::Backlog;
 use crate::deferred::queue::Queued;
 use crate::ledger::{Loss, LostName};
 use crate::log::{Contents, OpenFile, Record, SavedLoss};
-use crate::process::user_of;
+use crate::process::users_of_locks;
 
 /// The state of a worker. One that has paused has no dirty files and an empty backlog.
 pub(crate) struct Replay {
@@ -88,27 +88,22 @@ impl Replay {
 
     /// What it costs if the session has ended.
     pub(super) fn fence(&self) -> Fence {
-        let mut users = HashSet::new();
         let write_locks = self
             .locks
             .iter()
             .filter(|it| it.kind() == v1::LockKind::Write);
-        users.extend(
-            write_locks
-                .clone()
-                .filter_map(|it| user_of(it.pid))
-                .map(Some),
-        );
-        for ino in write_locks.map(|it| it.ino).collect::<BTreeSet<u64>>() {
+        let mut locks = HashSet::new();
+        for (ino, pid) in BTreeSet::from_iter(write_locks.map(|it| (it.ino, it.pid))) {
             let files = self.snapshot.files.iter();
             let mut lockers = files
                 .filter(|it| it.ino == ino && it.has_owners())
                 .peekable();
             if lockers.peek().is_none() {
-                users.insert(None);
+                locks.insert((None, pid));
             }
-            users.extend(lockers.map(|file| file.opener.map(|it| it.uid)));
+            locks.extend(lockers.map(|file| (file.opener.map(|it| it.uid), pid)));
         }
+        let users = users_of_locks(locks);
         let locked = self.locked.clone();
         Fence { locked, users }
     }

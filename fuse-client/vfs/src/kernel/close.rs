@@ -63,49 +63,47 @@ impl Kernel {
         synced
     }
 
-    /// Flushes the other files that `process` may have written, before a `close` ends its write lock
-    /// on `locked`. A process that exits closes its descriptors in the order of their numbers, and
-    /// the next holder of the lock may have those files open already.
+    /// Flushes the other files of the user of `process`, before a `close` ends its write lock on
+    /// `locked`. A process that exits closes its descriptors in the order of their numbers, and the
+    /// next holder of the lock may have those files open already.
     pub(super) async fn flush_protected_files(&self, locked: &FileHandle, process: u32) {
-        let fence = &Fence {
+        // Root may have become any user.
+        let now = user_of(process).or(locked.user().filter(|user| *user != 0));
+        let fence = Fence {
             locked: HashSet::new(),
-            users: HashSet::from([locked.user(), user_of(process).or(locked.user())]),
+            users: HashSet::from([locked.user(), now]),
         };
-        let is_of_its_user = |file: &FileHandle| {
-            fence.stops(file.inode.ino, true, file.user(), *file.other_writer.lock())
-        };
-        let flush = |file: Arc<FileHandle>| async move {
-            let inode = &file.inode;
-            let used_by = *file.used_by.lock();
-            let mut flushed = Ok(());
-            match used_by {
-                UsedBy::Opener(thread) | UsedBy::Writer(thread) => match process_of(thread) {
-                    // A probe would break the lease of any other process.
-                    Some(its) if its == process => {
-                        flushed = self.write_back_for(&file, thread).await;
-                    }
-                    Some(_) if process != 0 => return,
-                    // The other threads of a process end before it closes its files.
-                    _ => {}
-                },
-                UsedBy::SeveralWriters => {}
-                UsedBy::Unknown if is_of_its_user(&file) => {}
-                UsedBy::Unknown => return,
-            }
-            if !inode.state().data.is_empty() {
-                flushed = self.data.flush(inode).await.and(flushed);
-            }
-            // The data stays with its file, whose own `close` or `msync` reports a loss.
-            if let Err(error) = flushed {
-                tracing::warn!(ino = inode.ino, %error, "cannot flush a file before a lock ends");
-                self.data.protect(inode).await;
-            }
-        };
-        let others = self.files.all().into_iter().filter(|file| {
+        let protected = self.files.all().into_iter().filter(|file| {
             let ino = file.inode.ino;
-            file.is_writable && ino != locked.inode.ino && !self.cx.holds_write_lease(ino)
+            file.is_stopped_by(&fence) && ino != locked.inode.ino && !self.cx.holds_write_lease(ino)
         });
-        join_all(others.map(flush)).await;
+        join_all(protected.map(|file| self.flush_protected(file, process))).await;
+    }
+
+    async fn flush_protected(&self, file: Arc<FileHandle>, process: u32) {
+        let (inode, used_by) = (&file.inode, *file.used_by.lock());
+        let owner = used_by.thread().and_then(process_of);
+        // Any process may have inherited the descriptor and mapped the file. A probe would break
+        // the file's lease, which can be seen only in a process that has it open.
+        let mut flushed = match owner {
+            Some(owner) => self.write_back_for(&file, owner).await,
+            None => self.collect_pages(inode.ino).await,
+        };
+        let has_other_writer = matches!(used_by, UsedBy::Writer(_))
+            && process != 0
+            && owner.is_some_and(|owner| owner != process);
+        let needs_flush = {
+            let data = &inode.state().data;
+            !(data.is_empty() || has_other_writer && data.is_in_progress())
+        };
+        if needs_flush {
+            flushed = self.data.flush(inode).await.and(flushed);
+        }
+        // The data stays with its file, whose own `close` or `msync` reports a loss.
+        if let Err(error) = flushed {
+            tracing::warn!(ino = inode.ino, %error, "cannot flush a file before a lock ends");
+            self.data.protect(inode).await;
+        }
     }
 
     /// A reader does not wait for another program's data, unless its close can end a lock.

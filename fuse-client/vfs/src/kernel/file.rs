@@ -79,7 +79,7 @@ impl Kernel {
             read_ahead: Mutex::new(ReadAhead::new(options)),
             is_writable: file.is_writable,
             opener: file.opener.map_or_else(OnceLock::new, OnceLock::from),
-            other_writer: Mutex::new(file.other_writer),
+            other_writers: Mutex::new(file.other_writers.clone()),
             used_by: Mutex::default(),
             syncs_writes: AtomicBool::new(file.syncs_writes),
             atime_done: AtomicBool::default(),

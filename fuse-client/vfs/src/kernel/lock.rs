@@ -19,7 +19,7 @@ use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::handoff::record_session;
 use crate::log::{Entry, LockOwner, Log, OpenFile, Record};
-use crate::process::user_of;
+use crate::process::users_of_locks;
 use crate::types::Caller;
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
@@ -300,11 +300,12 @@ impl Kernel {
         let (lockers, session) = (self.lockers.lock(), self.cx.session());
         let locked: HashSet<u64> = session.locked().iter().map(|ino| ino.0).collect();
         let unknown = HashSet::from([None]);
-        let mut users = HashSet::new();
+        let mut locks = HashSet::new();
         for lock in session.write_locks() {
-            users.extend(lockers.get(&lock.ino).unwrap_or(&unknown));
-            users.extend(user_of(lock.pid).map(Some));
+            let openers = lockers.get(&lock.ino).unwrap_or(&unknown);
+            locks.extend(openers.iter().map(|opener| (*opener, lock.pid)));
         }
+        let users = users_of_locks(locks);
         Fence { locked, users }
     }
 

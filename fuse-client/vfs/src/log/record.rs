@@ -98,9 +98,9 @@ pub(crate) struct OpenFile {
     /// Earlier releases do not know it.
     #[prost(message, optional, tag = "11")]
     pub(crate) opener: Option<Opener>,
-    /// The last user besides the opener who has written through it.
-    #[prost(uint32, optional, tag = "12")]
-    pub(crate) other_writer: Option<u32>,
+    /// The users besides the opener who have written through it.
+    #[prost(uint32, repeated, tag = "12")]
+    pub(crate) other_writers: Vec<u32>,
 }
 
 impl OpenFile {

@@ -36,8 +36,7 @@ impl Upkeep {
         let epoch = self.cx.epoch();
         let files = self.kernel.files.all();
         for file in &files {
-            let writer = *file.other_writer.lock();
-            if fence.stops(file.inode.ino, file.is_writable, file.user(), writer) {
+            if file.is_stopped_by(&fence) {
                 file.lose_lock();
             }
         }
