@@ -33,7 +33,7 @@ test-all: ## Run both tiers of tests, as root
 test-chaos: ## Run the fault injection tests, which need an idle machine
 	@scripts/test --chaos
 
-test-long: ## The soak and scale tests at full length; ONLY=caps, churn, faults, fuzz, promotion-pause, soak, token-trials or wipes: one larger test
+test-long: ## The soak and scale tests at full length; ONLY=caps, churn, faults, fuzz, power-cuts, promotion-pause, soak, token-trials or wipes: one larger test
 	@scripts/test-long $(ONLY)
 
 test-upgrade: ## Upgrade a cluster, its mirror and their mounts under load, as root; FROM=PROGRAM: the earlier release; HELIOFS=PROGRAM

@@ -12,6 +12,7 @@ mod meta_stores;
 mod new_addresses;
 mod partition;
 mod peers;
+mod power_cuts;
 mod proxies;
 mod recovery;
 mod released;

@@ -4,6 +4,7 @@
 //! the next mount (docs of the ioctl: fs/ext4/ioctl.c; proven in the project's chaos notes, N6).
 
 use std::fs;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -63,14 +64,33 @@ impl Disk {
     /// the last append that a running process had been told is synced was gone, and in 0 of 300 when the process was stopped
     /// before. The journal's abort begins the very commit that it then drops, and the waiter does not look for the abort).
     pub fn lose_power(&self) {
-        let script = "import fcntl, os, struct, sys; \
-                      fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
-        must(Command::new("python3").args(["-c", script]).arg(&self.path));
+        self.lose_power_after(|| ());
+    }
+
+    /// Like [`Disk::lose_power`], immediately after `last`, whose result it returns.
+    #[allow(unsafe_code)]
+    pub fn lose_power_after<T>(&self, last: impl FnOnce() -> T) -> T {
+        const SHUTDOWN: u32 = 0x8004_587d;
+        const NO_LOG_FLUSH: u32 = 2;
+        let root = fs::File::open(&self.path).unwrap();
+        let result = last();
+        // SAFETY: The descriptor is open, and this request only reads the integer.
+        let status = unsafe { nix::libc::ioctl(root.as_raw_fd(), SHUTDOWN as _, &NO_LOG_FLUSH) };
+        assert_eq!(status, 0, "{}", std::io::Error::last_os_error());
         let probe = fs::write(self.path.join("probe"), "x");
         assert!(
             probe.is_err(),
             "the disk still takes writes: the power loss did not happen"
         );
+        result
+    }
+
+    /// Makes writes take as long as those of a real disk, until the power is restored.
+    pub fn bypass_host_cache(&self) {
+        let found = run(Command::new("findmnt")
+            .args(["-no", "SOURCE"])
+            .arg(&self.path));
+        must(Command::new("losetup").args(["--direct-io=on", found.success().out.trim()]));
     }
 
     /// Power is back. Whoever used the disk must have ended.

@@ -25,7 +25,7 @@ use super::identity::{FORMAT, Identity, sync_directory};
 use super::log_sizes::LogSizes;
 use super::seal::Seal;
 use super::writer::{self, Job, put_entry};
-use super::{OpenError, all_closed, io_error, tuning};
+use super::{OpenError, all_closed, io_error, torn, tuning};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote, batch_bytes};
 use crate::raft::wire::{entry_from_wire, log_id_from_wire, vote_from_wire, vote_to_wire};
 
@@ -191,7 +191,7 @@ pub struct LogStore {
 fn options(create: bool) -> Options {
     let mut options = tuning::options();
     options.create_if_missing(create);
-    // A record that was being written when the power went may be cut; anything else is damage and must not be skipped.
+    // `torn` has dropped an unfinished last record. Anything else is damage and must not be skipped.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     // Small: recent entries are read from `Tail`.
     options.set_write_buffer_size(16 << 20);
@@ -266,6 +266,8 @@ impl LogStore {
         if must_exist && !path.join("CURRENT").exists() {
             return Err(damaged("it is missing"));
         }
+        torn::drop_from_logs(&path)?;
+        torn::drop_from_manifest(&path)?;
         let families = [(DEFAULT_COLUMN_FAMILY_NAME, options(!must_exist))];
         let db = DB::open_cf_with_opts(&options(!must_exist), &path, families);
         let db = db.map_err(|error| match error.kind() {

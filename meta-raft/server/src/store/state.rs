@@ -35,7 +35,7 @@ use super::objects::{self, Objects};
 use super::pins::Pins;
 use super::seal::Seal;
 use super::view::{LiveView, SnapshotView};
-use super::{OpenError, all_closed, bounded, io_error, tuning};
+use super::{OpenError, all_closed, bounded, io_error, torn, tuning};
 use crate::config::CacheSizes;
 use crate::levels;
 use crate::raft::types::{LogId, StoredMembership};
@@ -338,6 +338,7 @@ impl State {
             .map_err(OpenError::io("remove leftovers of a crash"))?;
         let cache = Cache::new_lru_cache(sizes.block_cache_bytes);
         let number = current.unwrap_or(1);
+        torn::drop_from_manifest(&directory.path(number))?;
         let db = open_db(&directory.path(number), sizes, &cache, current.is_none())?;
         if current.is_none() {
             sync_directory(&directory.path(number))

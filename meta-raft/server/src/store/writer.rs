@@ -164,7 +164,8 @@ impl Batch {
                 .put(COMMITTED, log_id_to_wire(committed).encode_to_vec());
         }
         let mut options = WriteOptions::default();
-        options.set_sync(self.is_awaited() && !Bug::UnsyncedLog.is_planted());
+        // Also if nobody waits, because `torn` relies on there being one unsynced record at most.
+        options.set_sync(!Bug::UnsyncedLog.is_planted());
         let batch = std::mem::take(&mut self.batch);
         let result = match failed {
             Some(kind) => Err(std::io::Error::new(

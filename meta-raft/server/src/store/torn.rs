@@ -1,0 +1,233 @@
+//! Drops the write that a power cut has torn, before RocksDB opens its files.
+//!
+//! RocksDB either rejects a last record with a wrong checksum, or drops everything behind the first
+//! bad one. The log's writer syncs each record before it begins the next, so a bad record with a valid
+//! one behind it was durable once, and only a bad record without one can be unfinished.
+//!
+//! The format is described in RocksDB's `db/log_format.h`.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use crc_fast::CrcAlgorithm;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+
+use super::OpenError;
+
+const BLOCK: usize = 32 << 10;
+/// A fragment begins with its checksum, its length and its type.
+const HEADER: usize = 7;
+const FULL: u8 = 1;
+const FIRST: u8 = 2;
+const MIDDLE: u8 = 3;
+const LAST: u8 = 4;
+
+/// A disk writes this many bytes atomically.
+const SECTOR: usize = 512;
+
+/// A record whose fragments are all valid.
+struct Record {
+    /// Its first bytes. In a write-ahead log, they are the sequence number of its first operation.
+    start: [u8; 8],
+    end: usize,
+}
+
+/// The type and the content of the valid fragment at `at`.
+fn fragment(file: &[u8], at: usize) -> Option<(u8, &[u8])> {
+    let block = file.get(at..file.len().min((at + 1).next_multiple_of(BLOCK)))?;
+    let [a, b, c, d, low, high, kind] = *block.first_chunk()?;
+    let length = usize::from(u16::from_le_bytes([low, high]));
+    let covered = block.get(HEADER - 1..HEADER + length)?;
+    let is_valid = (FULL..=LAST).contains(&kind) && checksum(covered) == [a, b, c, d];
+    is_valid.then(|| (kind, &covered[1..]))
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 4] {
+    let crc = crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32;
+    crc.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
+}
+
+fn record(file: &[u8], mut at: usize) -> Option<Record> {
+    let (mut start, mut filled, mut expected) = ([0; 8], 0, [FIRST, FULL]);
+    loop {
+        // A block is padded where it has no room for a header.
+        if BLOCK - at % BLOCK < HEADER {
+            at = at.next_multiple_of(BLOCK);
+        }
+        let (kind, content) = fragment(file, at).filter(|it| expected.contains(&it.0))?;
+        for (to, from) in start.iter_mut().skip(filled).zip(content) {
+            *to = *from;
+        }
+        (at, filled) = (at + HEADER + content.len(), filled + content.len());
+        if kind == expected[1] {
+            return Some(Record { start, end: at });
+        }
+        expected = [MIDDLE, LAST];
+    }
+}
+
+/// The last record that only valid ones precede, and where that begins.
+fn last_intact(file: &[u8]) -> Option<(usize, Record)> {
+    let first = record(file, 0).map(|it| (0, it));
+    std::iter::successors(first, |(_, it)| Some((it.end, record(file, it.end)?))).last()
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Whole,
+    /// The bytes from this offset on are an unfinished write.
+    Torn(usize),
+    /// The record at this offset is bad, and a later one is valid.
+    Damaged(usize),
+}
+
+fn judge_log(file: &[u8]) -> Verdict {
+    let last = last_intact(file);
+    let intact = last.as_ref().map_or(0, |(_, it)| it.end);
+    // A torn record may carry a user's file that is itself a RocksDB log. A record of this log
+    // continues its sequence numbers, each of which takes more than a byte.
+    let is_own = |at: usize, found: Record| {
+        last.as_ref().is_none_or(|(last_at, last)| {
+            let operations =
+                u64::from_le_bytes(found.start).checked_sub(u64::from_le_bytes(last.start));
+            operations.is_some_and(|it| it <= (at - last_at) as u64)
+        })
+    };
+    if intact == file.len() {
+        Verdict::Whole
+    } else if (intact..file.len()).any(|at| record(file, at).is_some_and(|it| is_own(at, it))) {
+        Verdict::Damaged(intact)
+    } else {
+        Verdict::Torn(intact)
+    }
+}
+
+/// RocksDB deletes files once a record of its manifest is durable, so a rotten last record must not
+/// pass for an unfinished one. This accepts only the zeros of sectors that were never written, and
+/// leaves everything else to RocksDB.
+fn judge_manifest(file: &[u8]) -> Verdict {
+    let intact = last_intact(file).map_or(0, |(_, it)| it.end);
+    let last_sector = file.len().saturating_sub(1) / SECTOR * SECTOR;
+    let is_unwritten = file[last_sector.max(intact)..].iter().all(|it| *it == 0);
+    let is_last = || (intact..file.len()).all(|at| record(file, at).is_none());
+    if (1..file.len()).contains(&intact) && is_unwritten && is_last() {
+        Verdict::Torn(intact)
+    } else {
+        Verdict::Whole
+    }
+}
+
+/// A missing file is empty. It belongs to a new database, or RocksDB reports it.
+fn read(path: &Path) -> Result<Vec<u8>, OpenError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.map_err(OpenError::io(format!("read {}", path.display()))),
+    }
+}
+
+/// Files with the length that they should have.
+type Cuts = Vec<(PathBuf, usize)>;
+
+fn torn_manifest(database: &Path) -> Result<Cuts, OpenError> {
+    let current = read(&database.join("CURRENT"))?;
+    let name = String::from_utf8_lossy(&current);
+    let path = database.join(name.trim_end());
+    if path.is_file()
+        && let Verdict::Torn(length) = judge_manifest(&read(&path)?)
+    {
+        return Ok(vec![(path, length)]);
+    }
+    Ok(Vec::new())
+}
+
+/// The write-ahead logs, the oldest first.
+fn logs(database: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut logs = Vec::new();
+    for entry in fs::read_dir(database)? {
+        let path = entry?.path();
+        let name = path.file_name().and_then(|it| it.to_str());
+        let number = name.and_then(|it| it.strip_suffix(".log")?.parse::<u64>().ok());
+        logs.extend(number.map(|number| (number, path)));
+    }
+    logs.sort();
+    Ok(logs.into_iter().map(|(_, path)| path).collect())
+}
+
+fn torn_logs(database: &Path) -> Result<Cuts, OpenError> {
+    let damaged = |path: &Path, at| {
+        let path = path.display();
+        OpenError::Damaged(format!(
+            "{path} has a bad record at byte {at}, and valid ones follow"
+        ))
+    };
+    let mut cuts = Cuts::new();
+    for path in logs(database).map_err(OpenError::io("list the log's files"))? {
+        let file = read(&path)?;
+        if let Some((earlier, at)) = cuts.first().filter(|_| record(&file, 0).is_some()) {
+            return Err(damaged(earlier, *at));
+        }
+        match judge_log(&file) {
+            Verdict::Whole => {}
+            Verdict::Torn(length) => cuts.push((path, length)),
+            Verdict::Damaged(at) => return Err(damaged(&path, at)),
+        }
+    }
+    Ok(cuts)
+}
+
+/// Takes RocksDB's lock. Returns `None` if the database is open.
+fn lock(database: &Path) -> io::Result<Option<File>> {
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .open(database.join("LOCK"))?;
+    let whole = libc::flock {
+        l_type: libc::F_WRLCK as _,
+        l_whence: libc::SEEK_SET as _,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    // Unlike the kind that RocksDB takes, this lock also conflicts within one process.
+    match fcntl(&file, FcntlArg::F_OFD_SETLK(&whole)) {
+        Ok(_) => Ok(Some(file)),
+        Err(nix::Error::EAGAIN | nix::Error::EACCES) => Ok(None),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+fn repair(database: &Path, find: fn(&Path) -> Result<Cuts, OpenError>) -> Result<(), OpenError> {
+    if !database.is_dir() || find(database).is_ok_and(|cuts| cuts.is_empty()) {
+        return Ok(());
+    }
+    // A write of a running node looks unfinished too. RocksDB then reports that it is in use.
+    let Some(_lock) = lock(database).map_err(OpenError::io("lock the database"))? else {
+        return Ok(());
+    };
+    for (path, length) in find(database)? {
+        tracing::warn!(file = %path.display(), at = length, "dropping an unfinished last write");
+        let cut = File::options().write(true).open(&path).and_then(|file| {
+            file.set_len(length as u64)?;
+            file.sync_all()
+        });
+        cut.map_err(OpenError::io(format!("truncate {}", path.display())))?;
+    }
+    Ok(())
+}
+
+/// Drops the unfinished last record of a database's manifest.
+pub(super) fn drop_from_manifest(database: &Path) -> Result<(), OpenError> {
+    repair(database, torn_manifest)
+}
+
+/// Drops the unfinished last record of a database's write-ahead log.
+///
+/// Errors: `Damaged` if a valid record follows a bad one. Nothing is changed then.
+pub(super) fn drop_from_logs(database: &Path) -> Result<(), OpenError> {
+    repair(database, torn_logs)
+}
+
+#[cfg(test)]
+mod tests;
