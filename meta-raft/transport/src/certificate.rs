@@ -73,6 +73,18 @@ fn name(name: &GeneralName) -> Option<String> {
     }
 }
 
+/// Whether the first certificate in a file is for this public key.
+#[doc(hidden)]
+pub fn has_key(path: &Path, public_key: &[u8]) -> Result<bool, TlsError> {
+    let parsed = x509_cert::Certificate::from_der(&read_pem(path)?[0]);
+    let parsed = parsed.map_err(|error| TlsError::Unfit {
+        path: path.to_owned(),
+        why: error.to_string(),
+    })?;
+    let own = parsed.tbs_certificate.subject_public_key_info;
+    Ok(own.subject_public_key.raw_bytes() == public_key)
+}
+
 /// Whether a certificate can be made for it: a host name or an address, without a port.
 pub fn is_host(name: &str) -> bool {
     ServerName::try_from(name).is_ok()

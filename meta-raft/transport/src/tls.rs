@@ -24,6 +24,8 @@ use tokio_rustls::rustls::{
     SignatureScheme,
 };
 
+#[doc(hidden)]
+pub use self::renewal::check_node;
 pub use self::status::Status;
 use crate::certificate::Certificate;
 

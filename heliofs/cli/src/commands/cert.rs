@@ -7,13 +7,14 @@ use std::time::{Duration, SystemTime};
 use clap::{Args, Subcommand};
 use heliofs_sdk::internal::whole_file::{PRIVATE, write};
 use meta_transport::Certificate;
-use meta_transport::certificate::is_host;
+use meta_transport::certificate::{has_key, is_host};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
 };
 use serde_json::{Value, json};
 
+use super::init::shell_word;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 
@@ -141,7 +142,7 @@ impl Ca {
     }
 
     fn open(directory: &Path) -> Outcome<Self> {
-        let [certificate_file, key_file] = Self::files(directory);
+        let [certificate_file, _] = Self::files(directory);
         let certificate = read(&certificate_file)?.remove(0);
         let name = certificate.subject.strip_prefix("CN=");
         let Some(name) = name.filter(|name| name.starts_with(CA_NAME)) else {
@@ -153,7 +154,13 @@ impl Ca {
                 Failure::new(made).hint("sign certificates with the tool that created this CA")
             );
         };
-        let key = read_key(&key_file)?;
+        if certificate.until < SystemTime::now() {
+            return Err(
+                Failure::new(format!("the CA {} has expired", certificate_file.display()))
+                    .hint("create a new one with `heliofs cert create` in a separate directory"),
+            );
+        }
+        let key = key_of(&certificate_file)?;
         Ok(Self {
             issuer: Issuer::new(ca_params(name), key),
             until: certificate.until,
@@ -189,6 +196,8 @@ impl Ca {
             names.join(", ")
         ))?;
         params.distinguished_name = named(&names[0]);
+        // By default it follows from the key, which a renewal keeps.
+        params.serial_number = Some(SerialNumber::from_slice(&rand::random::<[u8; 16]>()));
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // A node is a client of the others.
@@ -203,6 +212,20 @@ impl Ca {
     }
 }
 
+/// The key beside a certificate. Errors: it is not that certificate's.
+fn key_of(certificate: &Path) -> Outcome<KeyPair> {
+    let path = certificate.with_extension("key");
+    let key = read_key(&path)?;
+    if !has_key(certificate, key.der_bytes())? {
+        let (path, certificate) = (path.display(), certificate.display());
+        return Err(
+            Failure::new(format!("{path} is not the key of {certificate}"))
+                .hint("restore both files from the same copy"),
+        );
+    }
+    Ok(key)
+}
+
 fn read_key(path: &Path) -> Outcome<KeyPair> {
     let bytes =
         meta_transport::tls::read_file(path).while_(format_args!("read {}", path.display()))?;
@@ -215,8 +238,16 @@ fn read(path: &Path) -> Outcome<Vec<Certificate>> {
     Ok(Certificate::read_file(path)?)
 }
 
+/// A certificate's names never end with a dot. Peers ignore that of the name which they dial.
+fn relative(name: &str) -> String {
+    name.strip_suffix('.')
+        .filter(|it| !it.ends_with('.'))
+        .unwrap_or(name)
+        .to_owned()
+}
+
 fn parse_node(node: &str) -> Outcome<Vec<String>> {
-    let names: Vec<String> = node.split(',').map(str::to_owned).collect();
+    let names: Vec<String> = node.split(',').map(relative).collect();
     match names.iter().find(|name| !is_host(name)) {
         Some(name) => Err(
             Failure::usage(format!("`{name}` is not a host name or address"))
@@ -261,7 +292,7 @@ fn create(options: &Create, json: bool) -> Outcome {
     output::line(format_args!(
         "start nodes with --tls-ca {} --tls-cert FILE, with the key next to FILE; clients need only --tls-ca.\n\
          anyone who has {} can impersonate a node: store it somewhere safe",
-        ca_file.display(),
+        shell_word(&ca_file),
         ca_key.display()
     ))
 }
@@ -286,6 +317,7 @@ fn renew(options: &Renew, json: bool) -> Outcome {
             );
         }
         let directory = file.parent().unwrap_or(Path::new("."));
+        let names: Vec<String> = names.iter().map(|name| relative(name)).collect();
         let key = read_key(&file.with_extension("key"))?;
         let certificate = Ca::open(directory)?.sign(&names, &key, options.valid)?;
         write(file, certificate.as_bytes(), PUBLIC)?;
@@ -399,6 +431,27 @@ mod tests {
             key,
             "a key that nodes have stays"
         );
+    }
+
+    #[test]
+    fn a_renewal_has_a_new_serial_number_and_needs_the_key_of_the_ca() {
+        let [directory, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (directory, other) = (directory.path(), other.path());
+        ensure(directory, "a.example.").unwrap();
+        let file = directory.join("a.example..pem");
+        assert_eq!(read(&file).unwrap()[0].names, ["a.example"]);
+        // The second line of the text is within the first 48 bytes, as the serial number is.
+        let beginning =
+            || fs::read_to_string(&file).unwrap().lines().nth(1).unwrap()[8..].to_owned();
+        let (first, files) = (beginning(), vec![file.clone()]);
+        let renewal = Renew { files, valid: DAY };
+        renew(&renewal, true).unwrap();
+        assert_ne!(beginning()[..36], first[..36]);
+
+        ensure(other, "b").unwrap();
+        fs::copy(other.join("ca.key"), directory.join("ca.key")).unwrap();
+        let error = renew(&renewal, true).unwrap_err();
+        assert!(error.message().contains("is not the key of"), "{error:?}");
     }
 
     #[test]

@@ -20,6 +20,8 @@ mod secrets;
 mod systemd;
 mod variables;
 
+use std::path::Path;
+
 use clap::Subcommand;
 use nix::sys::stat::{Mode, umask};
 use serde_json::json;
@@ -46,6 +48,11 @@ pub(crate) enum Command {
     Systemd(systemd::Command),
     /// Print or add the fstab entry that mounts a volume at boot.
     Fstab(fstab::Options),
+}
+
+/// A path as one word of a command that the operator pastes into a shell.
+pub(super) fn shell_word(path: impl AsRef<Path>) -> String {
+    heliofs_admin::health::text::quote(&path.as_ref().to_string_lossy())
 }
 
 /// What was done, and what is left to do.

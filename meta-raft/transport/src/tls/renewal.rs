@@ -6,14 +6,16 @@
 use std::time::SystemTime;
 
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH};
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
-use super::{Files, Loaded, day};
+use super::{Files, Identity, Loaded, day};
+use crate::certificate::Certificate;
 use crate::refusal::Refusal;
 
 /// One thing that peers demand of a certificate.
@@ -37,6 +39,31 @@ pub(super) fn checks<'a>(files: &Files, node_host: Option<&'a str>) -> Vec<Check
         checks.extend([usage, Check::ClientChain, Check::Name(host)]);
     }
     checks
+}
+
+/// Errors: why its peers would reject a node that they call as `host`. The other arguments are PEM.
+pub fn check_node(host: &str, ca: &str, certificate: &str, key: &str) -> Result<(), String> {
+    let files = Files {
+        ca: "the CA".into(),
+        own: Some(("its certificate".into(), "its key".into())),
+    };
+    let parse = |text: &str| {
+        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        all.ok()
+            .filter(|all| !all.is_empty())
+            .ok_or("a certificate is not in PEM format")
+    };
+    let (cas, chain) = (parse(ca)?, parse(certificate)?);
+    let identity = Identity {
+        leaf: Certificate::read(&chain[0]).map_err(|error| error.to_string())?,
+        key: PrivateKeyDer::from_pem_slice(key.as_bytes())
+            .map_err(|_| "its key is not in PEM format")?,
+        chain,
+    };
+    let loaded =
+        Loaded::new(&files, cas, Some(identity.into())).map_err(|error| error.to_string())?;
+    let mut checks = checks(&files, Some(host)).into_iter();
+    checks.try_for_each(|check| check.run(&loaded))
 }
 
 /// Why `next` is worse than `current`. A check that both fail does not count, or a server with an

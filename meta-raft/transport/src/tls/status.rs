@@ -48,7 +48,20 @@ impl Status {
         own.any(|own| !(own.from..=own.until).contains(&now))
     }
 
-    fn of(tls: &Tls) -> Self {
+    /// The CA that has signed `own`. Of several with its name, this is the one that lasts longest.
+    #[doc(hidden)]
+    pub fn issuer(&self) -> Option<&Certificate> {
+        let own = self.own.as_ref()?;
+        let named = self
+            .authorities
+            .iter()
+            .filter(|it| it.subject == own.issuer);
+        named.max_by_key(|it| it.until)
+    }
+
+    /// The status of one [`Tls`]. Changed files are reloaded first.
+    #[doc(hidden)]
+    pub fn of(tls: &Tls) -> Self {
         let loaded = tls.current();
         let trusted = loaded.cas.iter().filter(|_| tls.files.has_separate_ca());
         let intermediates = loaded.identity.iter().flat_map(|own| &own.chain[1..]);

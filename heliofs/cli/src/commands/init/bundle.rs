@@ -30,6 +30,26 @@ pub(super) struct Node {
     pub(super) source: Option<Source>,
 }
 
+impl Node {
+    /// Errors: its peers would reject its certificate.
+    pub(super) fn check_certificate(&self) -> Outcome {
+        let host = host_of(&self.address);
+        let checked = meta_transport::tls::check_node(host, &self.ca, &self.certificate, &self.key);
+        checked.map_err(|why| {
+            Failure::new(format!("peers would reject the node {host}: {why}")).hint(format!(
+                "in the directory of `init cluster`, run `heliofs cert renew {host}.pem`, or remove \
+                 that file to get a new one; then repeat `init cluster`"
+            ))
+        })
+    }
+}
+
+/// The host of `HOST:PORT`, as a certificate names it.
+pub(super) fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']'])
+}
+
 /// The cluster that a node's cluster mirrors.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Source {

@@ -2,10 +2,10 @@
 
 use clap::Args;
 
-use super::Report;
 use super::bundle::{Bundle, Client};
 use super::issue::Request;
 use super::secrets::{Secrets, parse_name};
+use super::{Report, shell_word};
 use crate::show::failure::Outcome;
 
 /// For which volume, and where.
@@ -65,7 +65,7 @@ pub(super) async fn run(options: &Options, json: bool, report: &mut Report) -> O
         let file = secrets.path(&file);
         report.next.push(format!(
             "ssh root@CLIENT heliofs init mount - /{volume} < {}",
-            file.display()
+            shell_word(file)
         ));
     }
     Ok(())

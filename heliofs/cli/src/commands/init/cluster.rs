@@ -5,12 +5,13 @@ use std::slice;
 use clap::Args;
 use meta_client::ClusterError;
 use meta_client::url::parse_peer;
+use meta_transport::Refusal;
 use meta_transport::certificate::is_host;
 
-use super::Report;
-use super::bundle::{Bundle, Node, Source};
+use super::bundle::{Bundle, Node, Source, host_of};
 use super::issue::Request;
 use super::secrets::{Layout, Secrets, parse_name};
+use super::{Report, shell_word};
 use crate::commands::cert;
 use crate::show::failure::{Failure, Outcome};
 
@@ -32,12 +33,6 @@ pub(crate) struct Options {
     /// Change the hosts or the source of a cluster that is already prepared. Its secrets stay.
     #[arg(long)]
     force: bool,
-}
-
-/// The host of `HOST:PORT`, as a certificate names it.
-fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_matches(['[', ']'])
 }
 
 impl Options {
@@ -86,10 +81,17 @@ impl Options {
             read_only: false,
             regions: slice::from_ref(source),
         };
-        // The certificates of a mirror must be renewable while its source is down.
+        // The certificates of a mirror must be renewable while its source is down, or has expired
+        // certificates itself.
         if let Some(token) = secrets.find(request.file)?
-            && let Err(error @ (ClusterError::NoNode { .. } | ClusterError::NoLeader { .. })) =
-                secrets.connect(source)?.list_volumes().await
+            && let Err(
+                error @ (ClusterError::NoNode { .. }
+                | ClusterError::NoLeader { .. }
+                | ClusterError::Untrusted {
+                    why: Refusal::Expired(_),
+                    ..
+                }),
+            ) = secrets.connect(source)?.list_volumes().await
         {
             report.done.push(format!(
                 "cannot check the replication token at {source}: {error}"
@@ -146,19 +148,20 @@ pub(super) async fn run(options: &Options, json: bool, report: &mut Report) -> O
             key: secrets.read(&format!("{host}.key"))?,
             source: source.clone(),
         };
+        node.check_certificate()?;
         secrets.write_json(&file, &Bundle::Node(node), report)?;
         let file = secrets.path(&file);
         report.next.push(format!(
             "ssh root@{host} heliofs init node - < {}",
-            file.display()
+            shell_word(file)
         ));
     }
     secrets.write_json(&record, &layout, report)?;
     report.next.push(format!(
         "heliofs status {} --token-file {} --tls-ca {}",
-        layout.url(),
-        secrets.path(&format!("{name}.token")).display(),
-        secrets.path("ca.pem").display()
+        shell_word(layout.url()),
+        shell_word(secrets.path(&format!("{name}.token"))),
+        shell_word(secrets.path("ca.pem"))
     ));
     report.next.push(
         "keep a copy of this directory in a safe place: its files control the cluster".to_owned(),

@@ -176,14 +176,19 @@ struct Merged {
     replaced: Vec<String>,
 }
 
+/// Only blanks and tabs separate fields, as in fstab(5).
+fn fields(line: &str) -> impl Iterator<Item = &str> {
+    line.split([' ', '\t']).filter(|it| !it.is_empty())
+}
+
 /// Errors: a line of another type that mounts something at the same place.
 fn merge(before: &[u8], line: &str) -> Result<Merged, String> {
-    let place = line.split_whitespace().nth(1);
+    let place = fields(line).nth(1);
     let (mut text, mut replaced) = (Vec::new(), Vec::new());
     for old in before.split_inclusive(|byte| *byte == b'\n') {
         let shown = String::from_utf8_lossy(old);
-        let shown = shown.trim();
-        let fields: Vec<&str> = shown.split_whitespace().collect();
+        let shown = shown.trim_ascii();
+        let fields: Vec<&str> = fields(shown).collect();
         let is_comment = shown.starts_with('#');
         if is_comment || fields.get(1).map(|it| directory_of(it)) != place {
             text.extend_from_slice(old);
@@ -224,9 +229,9 @@ pub(super) fn run(options: &Options) -> Outcome<Report> {
         report.next.push(creds);
     }
     if place.is_this_machine() {
-        let directory = &entry.directory;
+        let directory = super::shell_word(&entry.directory);
         report.next.push(format!(
-            "mkdir -p '{directory}' && systemctl daemon-reload && mount '{directory}'"
+            "mkdir -p {directory} && systemctl daemon-reload && mount {directory}"
         ));
     }
     Ok(report)
@@ -278,6 +283,12 @@ mod tests {
         assert_eq!(merged(""), (format!("{LINE}\n"), 0));
         let foreign = "server:/photos /photos nfs defaults 0 0";
         assert_eq!(merge(foreign.as_bytes(), LINE), Err(foreign.to_owned()));
+    }
+
+    #[test]
+    fn other_white_space_is_part_of_a_mount_point() {
+        let other = "helio://a/w /photos\u{3000}2026 heliofs ro 0 0\n";
+        assert_eq!(merged(other), (format!("{other}{LINE}\n"), 0));
     }
 
     #[test]

@@ -95,7 +95,8 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
         report.done.push(format!(
             "a volume is already mounted at {directory}; a changed entry applies to the next mount"
         ));
-        let remount = conflict.map(|_| format!("umount '{directory}' && mount '{directory}'"));
+        let word = super::shell_word(directory);
+        let remount = conflict.map(|_| format!("umount {word} && mount {word}"));
         report.next.extend(remount);
         return Ok(());
     }

@@ -88,15 +88,24 @@ impl Options {
             .filter(|it| it != SETTINGS.as_bytes())
         else {
             let listen = listen.map_or_else(|| self.default_listen(own), Ok)?;
-            return Ok(Settings::new(node).updated(node, Some(&listen)));
+            return Ok(Settings::new(node).updated(node, Some(&listen)).text());
         };
-        let settings = Settings::of(node, &found).ok_or_else(|| {
-            let file = place.at(CONFIGURATION);
-            Failure::new(format!("{} is not the configuration of the node {own} with `peers`", file.display()))
-                .hint("use this host's own file; if its former node is gone for good, move that configuration and its data_dir away")
+        let file = place.at(CONFIGURATION);
+        let settings = Settings::parse(&found).map_err(|why| {
+            Failure::new(format!("cannot read {}: {why}", file.display()))
+                .hint("correct it, and repeat this command")
         })?;
-        let text = settings.updated(node, listen.as_ref());
-        if text.as_bytes() != found && !place.may_replace() {
+        if !settings.is_of(node) {
+            return Err(Failure::new(format!("{} is not the configuration of the node {own} with `peers`", file.display()))
+                .hint("use this host's own file; if its former node is gone for good, move that configuration and its data_dir away"));
+        }
+        let before = settings.text();
+        let text = settings.updated(node, listen.as_ref()).text();
+        if text == before {
+            // An editor may have saved it with other line ends.
+            return Ok(String::from_utf8_lossy(&found).into_owned());
+        }
+        if !place.may_replace() {
             return Err(Failure::new(
                 "this would change the node's peers, source or listening address",
             )
@@ -216,6 +225,7 @@ pub(super) async fn run(options: &Options, report: &mut Report) -> Outcome {
             Failure::usage("this file is for a client").hint("use it with `heliofs init mount`")
         );
     };
+    node.check_certificate()?;
     let place = &options.place;
     place.require_systemd()?;
     let before = place.read(CONFIGURATION)?;

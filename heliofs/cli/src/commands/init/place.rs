@@ -59,7 +59,10 @@ impl Place {
     pub(super) fn enable(&self, unit: &str) -> String {
         match self.is_this_machine() {
             true => format!("systemctl enable --now {unit}"),
-            false => format!("systemctl --root={} enable {unit}", self.root.display()),
+            false => format!(
+                "systemctl --root={} enable {unit}",
+                super::shell_word(&self.root)
+            ),
         }
     }
 
@@ -67,7 +70,7 @@ impl Place {
     pub(super) fn flag(&self) -> String {
         match self.is_this_machine() {
             true => String::new(),
-            false => format!(" --root {}", self.root.display()),
+            false => format!(" --root {}", super::shell_word(&self.root)),
         }
     }
 

@@ -33,18 +33,33 @@ required = true
         Self(document)
     }
 
-    /// Returns `None` unless the text is for the same node.
-    pub(super) fn of(node: &Node, text: &[u8]) -> Option<Self> {
-        let document: DocumentMut = std::str::from_utf8(text).ok()?.parse().ok()?;
-        let is_same = document.get("advertise")?.as_str() == Some(&node.address);
-        (is_same && document.contains_key("peers")).then_some(Self(document))
+    /// Errors: it is not TOML. The message names the line.
+    pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
+        let text = std::str::from_utf8(text).map_err(|_| "it is not saved as UTF-8".to_owned())?;
+        let document = text.parse().map_err(|error: toml_edit::TomlError| {
+            let before = error
+                .span()
+                .and_then(|it| text.get(..it.start))
+                .unwrap_or_default();
+            format!("line {}: {}", before.split('\n').count(), error.message())
+        });
+        document.map(Self)
     }
 
-    /// The text with what a bundle decides. Everything else stays, above all `data_dir`.
-    pub(super) fn updated(self, node: &Node, listen: Option<&Listen>) -> String {
+    pub(super) fn is_of(&self, node: &Node) -> bool {
+        let advertised = self.0.get("advertise").and_then(Item::as_str);
+        advertised == Some(&node.address) && self.0.contains_key("peers")
+    }
+
+    pub(super) fn text(&self) -> String {
+        self.0.to_string()
+    }
+
+    /// With what a bundle decides. Everything else stays, above all `data_dir`.
+    pub(super) fn updated(self, node: &Node, listen: Option<&Listen>) -> Self {
         let mut document = self.0;
         if let Some(listen) = listen {
-            document["listen"] = value(listen.to_string());
+            set(&mut document["listen"], &listen.to_string());
         }
         let peers = document["peers"].as_array().into_iter().flatten();
         if !peers
@@ -62,12 +77,19 @@ required = true
                     let mirror = document
                         .entry("mirror")
                         .or_insert(Item::Table(Table::new()));
-                    mirror["of"] = value(&source.url);
-                    mirror["token_file"] = value(SOURCE_TOKEN);
+                    set(&mut mirror["of"], &source.url);
+                    set(&mut mirror["token_file"], SOURCE_TOKEN);
                 }
                 None => drop(document.remove("mirror")),
             }
         }
-        document.to_string()
+        Self(document)
+    }
+}
+
+/// A setting that has this value keeps its quotes and its comment.
+fn set(setting: &mut Item, text: &str) {
+    if setting.as_str() != Some(text) {
+        *setting = value(text);
     }
 }
