@@ -2,6 +2,7 @@
 
 mod certificate_renewal;
 mod client_session;
+mod clocks;
 mod coherence;
 mod crash;
 mod directory_tokens;

@@ -91,6 +91,16 @@ pub const CORE_LEVEL_VIEWS: u32 = 17;
 #[doc(hidden)]
 pub const CORE_LEVEL_REPLACING: u32 = 17;
 
+/// From this feature version on, the leader sets a volume's time back after a clock was ahead.
+#[doc(hidden)]
+pub const CORE_LEVEL_CLOCKS: u32 = 18;
+
+/// A volume's time may be this many nanoseconds ahead of the leader's clock, and then stands still
+/// until that has caught up. The margin covers the skew of synchronized nodes, and the second by
+/// which a deferred operation can advance it.
+#[doc(hidden)]
+pub const TIME_AHEAD_MAX: i64 = 2_000_000_000;
+
 /// The most backup marks, and the most held dumps, that a volume can have. They share one record.
 pub const MOMENTS_MAX: usize = 1000;
 

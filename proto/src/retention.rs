@@ -27,7 +27,38 @@ impl Moment {
     }
 }
 
+impl v1::Command {
+    /// Whether it sets the volume's time to its stamp, even if that is earlier.
+    #[doc(hidden)]
+    pub fn corrects_clock(&self) -> bool {
+        let Some(v1::command::Op::Retain(retain)) = &self.op else {
+            return false;
+        };
+        self.session == 0 && matches!(retain.change, Some(v1::retain::Change::CorrectClock(_)))
+    }
+
+    /// The volume's time after this command, as far as stamps tell. `before` is that of the
+    /// previous command.
+    #[doc(hidden)]
+    pub fn time_after(&self, before: i64, stamp: i64) -> i64 {
+        if self.corrects_clock() {
+            stamp
+        } else {
+            before.max(stamp)
+        }
+    }
+}
+
 impl Retention {
+    /// The latest time at which the command at `position` can have happened, if it is stamped with
+    /// `time`. Unlike the stamps, these times never fall from one position to the next.
+    #[doc(hidden)]
+    pub fn corrected_time(&self, position: Position, time: i64) -> i64 {
+        let corrections = self.clock_corrections.iter();
+        let later = corrections.filter(|it| it.at() > position);
+        later.map(|it| it.time).fold(time, i64::min)
+    }
+
     /// Objects that lose their last reference after this position must be kept.
     pub fn oldest(&self) -> Option<Position> {
         let moments = self.horizon.iter().chain(&self.holds);

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use heliofs_proto::limits::TIME_AHEAD_MAX;
 use parking_lot::Mutex;
 
 /// Beyond this difference the server's clock is used.
@@ -27,6 +28,9 @@ struct Seen {
     newest: i64,
     /// It was about at `time` then, and not only past it.
     exact: bool,
+    /// The server has stamped something for us. A much later time in a file is then from a clock
+    /// that has been corrected since.
+    is_confirmed: bool,
 }
 
 impl Seen {
@@ -59,21 +63,33 @@ fn nanos(duration: Duration) -> i64 {
 impl Clock {
     /// The server stamped something with `time` (its ctime, nanoseconds since 1970), however long ago.
     pub fn saw(&self, time: i64) {
-        self.learn(time, false);
+        self.learn(time, None);
     }
 
     /// The server stamped something with `time` less than `ago` ago.
     pub fn saw_now(&self, time: i64, ago: Duration) {
-        self.learn(time, nanos(ago) < SKEW_MAX);
+        self.learn(time, Some(nanos(ago)));
     }
 
-    fn learn(&self, time: i64, exact: bool) {
+    fn learn(&self, time: i64, ago: Option<i64>) {
         let (now, local) = (Instant::now(), local_nanos());
+        let exact = ago.is_some_and(|ago| ago < SKEW_MAX);
         let mut seen = self.seen.lock();
+        if let Some(known) = *seen {
+            let ahead = time.saturating_sub(known.reached(now));
+            match ago {
+                // The server's time was set back.
+                Some(ago) if ahead.saturating_add(ago) < -TIME_AHEAD_MAX => *seen = None,
+                None if known.is_confirmed && ahead > TIME_AHEAD_MAX => return,
+                _ => {}
+            }
+        }
+        let is_confirmed = ago.is_some() || seen.is_some_and(|known| known.is_confirmed);
         let was_exact = seen.is_some_and(|known| known.is_exact(now, local));
         *seen = Some(match *seen {
             Some(known) if time <= known.reached(now) && (was_exact || !exact) => Seen {
                 newest: known.newest.max(time),
+                is_confirmed,
                 ..known
             },
             known => Seen {
@@ -82,11 +98,12 @@ impl Clock {
                 local,
                 newest: known.map_or(time, |known| known.newest.max(time)),
                 exact: exact || was_exact,
+                is_confirmed,
             },
         });
     }
 
-    /// Now, nanoseconds since 1970; never before a time that was seen.
+    /// Now, nanoseconds since 1970; never before a time that was seen, unless that was wrong.
     pub fn now(&self) -> i64 {
         let (now, local) = (Instant::now(), local_nanos());
         match *self.seen.lock() {
@@ -120,6 +137,17 @@ mod tests {
         assert!(clock.now() >= ahead);
         clock.saw(ahead - 1_000_000_000);
         assert!(clock.now() >= ahead);
+    }
+
+    #[test]
+    fn the_time_returns_with_the_servers_and_files_of_the_wrong_time_do_not_move_it() {
+        let clock = Clock::default();
+        let wrong = local_nanos() + 720 * HOUR;
+        clock.saw_now(wrong, Duration::ZERO);
+        assert!(clock.now() >= wrong);
+        clock.saw_now(local_nanos(), Duration::from_secs(1));
+        clock.saw(wrong);
+        assert!(clock.now() < local_nanos() + HOUR);
     }
 
     #[test]

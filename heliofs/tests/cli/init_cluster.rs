@@ -127,3 +127,81 @@ fn a_node_listens_on_a_host_name_and_is_known_by_it() {
         (status.code == 0 && status.json()["leader_address"] == address.as_str()).then_some(())
     });
 }
+
+#[test]
+fn settings_are_compared_by_value_and_printed_paths_are_quoted() {
+    let scratch = scratch();
+    let (folder, image) = (scratch.path(), scratch.path().join("image"));
+    for directory in ["usr/bin", "etc"] {
+        fs::create_dir_all(image.join(directory)).unwrap();
+    }
+    fs::write(image.join("usr/bin/heliofs"), "").unwrap();
+    let (user, group) = (nix::unistd::getuid(), nix::unistd::getgid());
+    fs::write(
+        image.join("etc/passwd"),
+        format!("heliofs:x:{user}:{group}::/:\n"),
+    )
+    .unwrap();
+    let printed = heliofs(folder, "init cluster west a --dir it's")
+        .success()
+        .out;
+    assert!(printed.contains(r"< 'it'\''s/west-a.node'"), "{printed}");
+    let install = || {
+        heliofs(
+            folder,
+            "init node it's/west-a.node --root image --listen 0.0.0.0",
+        )
+    };
+    install().success();
+    let file = image.join("etc/heliofs/node.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    for edited in [
+        text.trim_end().to_owned(),
+        text.replace('\n', "\r\n"),
+        format!("\u{feff}{text}"),
+        text.replace("\"0.0.0.0:7870\"", "'0.0.0.0:7870' # all"),
+    ] {
+        fs::write(&file, &edited).unwrap();
+        install().success();
+        assert_eq!(fs::read_to_string(&file).unwrap(), edited);
+    }
+    fs::write(&file, text.replace("required = true", "required = yes")).unwrap();
+    install().failure(1, "line 14");
+}
+
+#[test]
+fn certificates_are_reported_before_they_expire_and_can_be_renewed_afterwards() {
+    let scratch = scratch();
+    let (folder, port) = (scratch.path(), free_ports(1)[0]);
+    let (west, east) = (
+        format!("west 127.0.0.1:{port}"),
+        "east 127.0.0.2 --mirror-of west",
+    );
+    heliofs(folder, &format!("init cluster {west}")).success();
+    heliofs(folder, "cert renew 127.0.0.1.pem --valid 1h").success();
+    let access = "--token-file west.token --tls-ca ca.pem";
+    let start = || {
+        let line = format!(
+            "meta --id 1 --init --data-dir node --listen 127.0.0.1:{port} {access} --tls-cert 127.0.0.1.pem --tls-required"
+        );
+        Process::start("node", &folder.join("log"), HELIOFS.as_ref(), |command| {
+            command.current_dir(folder).args(line.split(' '));
+        })
+    };
+    let status = |wanted: &str| {
+        wait_for(wanted, Duration::from_secs(60), || {
+            let ran = heliofs(folder, &format!("status helio://127.0.0.1:{port} {access}"));
+            (ran.out + &ran.err).contains(wanted).then_some(())
+        });
+    };
+    let mut node = start();
+    status("has a certificate that expires in");
+    heliofs(folder, &format!("init cluster {east}")).success();
+
+    node.kill();
+    heliofs(folder, "cert renew 127.0.0.1.pem --valid 1s").success();
+    let _node = start();
+    status("expired");
+    heliofs(folder, &format!("init cluster {west}")).failure(1, "expired");
+    heliofs(folder, &format!("init cluster {east}")).success();
+}

@@ -104,6 +104,8 @@ pub struct Cluster {
     pub tls_ca: Option<PathBuf>,
     /// More flags for every node.
     pub flags: Vec<String>,
+    /// More environment variables, by the index of the node.
+    pub variables: Vec<(usize, &'static str, PathBuf)>,
     /// Apart from `flags`, which tests replace before a restart.
     always_uploads: bool,
     _scratch: tempfile::TempDir,
@@ -176,6 +178,7 @@ impl Cluster {
                 .find(|pair| pair[0] == "--tls-ca")
                 .map(|pair| pair[1].into()),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
+            variables: Vec::new(),
             always_uploads: ALWAYS_UPLOADS.get(),
             _scratch: scratch,
         };
@@ -262,6 +265,9 @@ impl Cluster {
                     .args(&self.flags)
                     .args(self.always_uploads.then_some(ALWAYS_UPLOAD))
                     .envs(NO_HOST_IDENTITY);
+                for (_, name, value) in self.variables.iter().filter(|it| it.0 == index) {
+                    command.env(name, value);
+                }
             },
         );
         self.nodes[index].process = Some(process);

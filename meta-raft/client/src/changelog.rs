@@ -209,8 +209,10 @@ impl ChangelogFollower {
             )));
         }
         self.after = position;
-        if self.after_time != 0 {
-            self.after_time = self.after_time.max(entry.time);
+        if self.after_time != 0
+            && let Some(command) = &entry.command
+        {
+            self.after_time = command.time_after(self.after_time, entry.time);
         }
         Ok(Some(item))
     }

@@ -13,6 +13,7 @@ pub mod admin;
 mod backoff;
 mod backups;
 pub mod changelog;
+mod clock;
 pub mod cluster;
 mod dial;
 mod elections;

@@ -16,7 +16,8 @@ use crate::{keys, limits, ops};
 /// What the proposer adds to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// The proposer's clock. The command's effective time is not before that of the command before it.
+    /// The proposer's clock. The command's effective time is not before that of the command before it,
+    /// unless it corrects the clock.
     pub time: UnixNanos,
 }
 
@@ -80,7 +81,7 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
     {
         head.epochs.push((head.position.epoch, head.position.seq));
     }
-    head.time = head.time.max(stamp.time);
+    head.time = UnixNanos(command.time_after(head.time.0, stamp.time.0));
     if let Some(Op::Batch(batch)) = &command.op
         && level >= limits::CORE_LEVEL_BATCHES
     {

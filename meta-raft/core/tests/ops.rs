@@ -2,6 +2,7 @@
 
 mod bounds;
 mod bulk;
+mod clocks;
 mod enclosure;
 mod exactly_once;
 mod holds;

@@ -12,6 +12,12 @@ pub fn hasten_stamps(speed: u32) {
     FASTER.get_or_init(|| (since_1970(), speed));
 }
 
+/// How far [`clock`] advances while `elapsed` passes.
+#[doc(hidden)]
+pub fn advance_in(elapsed: Duration) -> Duration {
+    elapsed * FASTER.get().map_or(1, |(_, speed)| *speed)
+}
+
 fn since_1970() -> Duration {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -198,20 +198,17 @@ impl Source {
         proposed.await.map(drop)
     }
 
-    /// Records the time by which the backup expires, for the next leader.
+    /// Moments before this time have expired, if they are retained for `period`.
     #[doc(hidden)]
-    pub async fn record_clock(
-        &self,
-        volume: VolumeId,
-        clock: v1::RetentionClock,
-    ) -> Result<(), ProposeError> {
-        let put = v1::BackupPut {
-            volume: volume.0,
-            clock: Some(clock),
-            ..v1::BackupPut::default()
-        };
-        let proposed = self.node.proposer.propose_local(Op::BackupPut(put));
-        proposed.await.map(drop)
+    pub fn expiry(&self, period: Duration) -> i64 {
+        self.node.state.clock().expiry(period).0
+    }
+
+    /// Makes the retention clock take the time since `known` for a jump.
+    #[doc(hidden)]
+    pub async fn doubt_time_since(&self, known: i64) -> Result<(), ProposeError> {
+        let clock = self.node.state.clock();
+        clock.doubt_since(&self.node.proposer, known).await
     }
 
     /// Reads the volume's changelog from `after` on, or from now on without it.

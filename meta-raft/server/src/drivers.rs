@@ -7,9 +7,11 @@
 //! - [`pins`]: moves forward what is shown of a region's own bucket
 //! - [`trash`]: removes hours of the trash that are over; [`trash_names`]: notes there what its entries can't hold
 //! - [`room`]: stops what grows before the metadata's disks are full
+//! - `clock`: records the retention clock, and corrects the time of volumes
 //! - [`beats`]: says how far a volume is, and its digest
 
 pub mod beats;
+mod clock;
 mod copies;
 mod kept;
 pub mod pins;

@@ -4,12 +4,13 @@
 //!   `meta_stores`, `inherit`: deployments of several clusters; `dirty`: what proxies have yet to upload; `checks`: what services share;
 //!   [`status`]: how failures look
 //! - `backups`: settings, marks and state of backups; `holds`: what held dumps retain; `health`: checks of buckets
-//! - `evict`: ends the sessions of clients
+//! - `evict`: ends the sessions of clients; `clock`: accepts a clock that has jumped back
 //! - elsewhere: [`crate::sessions::attach`], [`crate::changelog`], and between nodes [`crate::raft::service`]
 
 pub mod admin;
 mod backups;
 pub(crate) mod checks;
+mod clock;
 mod dirty;
 mod evict;
 mod health;
@@ -30,6 +31,7 @@ use heliofs_proto::v1::admin_server::AdminServer;
 use heliofs_proto::v1::backups_server::BackupsServer;
 use heliofs_proto::v1::changelog_server::ChangelogServer;
 use heliofs_proto::v1::clients_server::ClientsServer;
+use heliofs_proto::v1::clock_server::ClockServer;
 use heliofs_proto::v1::health_server::HealthServer;
 use heliofs_proto::v1::regions_server::RegionsServer;
 use heliofs_proto::v1::sessions_server::SessionsServer;
@@ -103,6 +105,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     node.tasks
         .spawn_boxed(admin.clone().keep_meta_stores(node.cancel.clone()));
     let clients = ClientsServer::new(admin.clone());
+    let clock = ClockServer::new(admin.clone());
     let regions = RegionsServer::new(admin.clone());
     let backups = BackupsServer::new(backups::BackupService {
         admin: admin.clone(),
@@ -121,6 +124,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         .add_service(Guarded::new(admin, authority()))
         .add_service(Guarded::new(backups, authority()))
         .add_service(Guarded::new(clients, authority()))
+        .add_service(Guarded::new(clock, authority()))
         .add_service(Guarded::new(health, authority()))
         .add_service(Guarded::new(regions, authority()))
         .add_service(Guarded::new(follow, authority()));

@@ -7,6 +7,7 @@
 //! - [`observer`]: who watches what is applied; [`damage`]: what a read met that makes the node stop
 //! - [`mirrors`]: what the followers of mirrored volumes say of themselves
 //! - [`backup`]: what the writer of backups needs from the leader
+//! - `clock`: the time by which things expire
 //! - [`core_levels`]: raises those of volumes
 //! - [`room`]: whether the disks have some
 //! - [`recovery`]: a cluster of the one node that is left of another
@@ -19,6 +20,7 @@ pub mod backup;
 #[doc(hidden)]
 pub mod buckets;
 pub mod changelog;
+mod clock;
 pub mod config;
 mod context;
 pub mod core_levels;

@@ -45,6 +45,7 @@ use crate::observer::Observers;
 use crate::proposer::Proposer;
 use crate::raft::Raft;
 use crate::raft::admin::RaftAdmin;
+use crate::raft::agreement::Agreement;
 use crate::raft::departure::{AppendEnds, DepartureWatch};
 use crate::raft::elections::ElectionsService;
 use crate::raft::failures;
@@ -191,7 +192,7 @@ impl Node {
         let opened = spawn_blocking(move || open_stores(&settings)).await;
         let (log, state) = opened.map_err(|error| StartError::Raft(error.to_string()))??;
         let identity = log.identity();
-        let (_, membership) = state.applied();
+        let (applied, membership) = state.applied();
         if let Some(peer) = membership.get_node(&identity.node)
             && peer.store != identity.store
             // Until the new cluster's membership is applied.
@@ -204,7 +205,7 @@ impl Node {
         let log_holds = LogHolds::default();
         let patience = config.raft.patience();
         let (members_sender, members) = watch::channel(members::of(membership.membership()));
-        let dialer = Dialer::new(
+        let mut dialer = Dialer::new(
             identity,
             bearer.clone(),
             Dial::new(config.tls.clone()),
@@ -212,6 +213,7 @@ impl Node {
             log_holds.clone(),
             members.clone(),
         );
+        dialer.log = Some(log.clone());
         let machine = StateMachine::new(state.clone(), observers.clone());
         let raft = Raft::build(
             identity.node,
@@ -226,7 +228,7 @@ impl Node {
         let cancel = CancellationToken::new();
         let tasks = TaskTracker::new();
         let fences = Fences::new(state.fenced());
-        let proposer = Proposer::new(raft.clone(), fences.clone());
+        let proposer = Proposer::with_clock(raft.clone(), fences.clone(), state.clock().clone());
         let peers = Peers::new(dialer.clone(), state.clone());
         let reads = ReadGate::new(raft.clone(), peers, config.reads, patience);
         let authority = Authority::new(&config.token, state.objects(), reads.clone());
@@ -262,6 +264,8 @@ impl Node {
             leadership: leadership.clone(),
             room: Room::default(),
             quorum: QuorumProbe::default(),
+            tls: config.tls.clone(),
+            conflict: authority.conflict.clone(),
         };
         let ends = AppendEnds::default();
         if config.reads == ReadMode::ReadIndex {
@@ -308,7 +312,15 @@ impl Node {
             config,
         });
 
-        let transport = TransportService::new(raft.clone(), state, reads, identity, ends, cancel);
+        let mut transport =
+            TransportService::new(raft.clone(), state, reads, identity, ends, cancel);
+        transport.agreement = Some(Agreement {
+            log: context.log.clone(),
+            applied,
+            raft: raft.clone(),
+            cancel: context.cancel.clone(),
+            conflict: context.raft.conflict.clone(),
+        });
         let (incoming, log) = (transport.incoming.clone(), context.log.clone());
         context
             .tasks
@@ -397,6 +409,8 @@ impl Node {
     }
 
     /// Completes when the node has stopped because of an error; says which.
+    ///
+    /// It does not if the leader has another history. That node keeps responding to status calls.
     pub async fn failed(&self) -> String {
         // The lead is published when it changes, openraft's metrics a thousand times a second: this must not wake up for them.
         let mut leadership = self.context.leadership.clone();
@@ -404,6 +418,9 @@ impl Node {
             damage = self.context.damage.reported() => return damage,
             // A sender that is gone has published `Stopped`.
             _ = leadership.wait_for(|now| *now == Leadership::Stopped) => {}
+        }
+        if self.context.raft.conflict.get().is_some() {
+            return std::future::pending().await;
         }
         match &self.raft.metrics().borrow_watched().running_state {
             Err(fatal) => failures::why_stopped(fatal),

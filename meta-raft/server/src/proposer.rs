@@ -16,13 +16,13 @@ use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
 pub use meta_leader::ProposeError;
 pub use meta_leader::clock::hasten_stamps;
-use meta_leader::clock::now;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 
+use crate::clock::ClusterClock;
 use crate::fence::{Fences, Shut};
 use crate::leadership::Peer;
 use crate::raft::Raft;
@@ -85,8 +85,6 @@ struct Queue {
     waiting: VecDeque<Waiting>,
     in_flight: usize,
     gather: Gather,
-    /// The last stamp given: stamps of one proposer never go back.
-    time: i64,
     /// Entries to be sent, in the log's order. Whoever comes first sends them.
     formed: VecDeque<Vec<Waiting>>,
     /// One is being sent: the next one waits for that.
@@ -96,6 +94,7 @@ struct Queue {
 struct Shared {
     raft: Raft,
     fences: Fences,
+    clock: ClusterClock,
     queue: Mutex<Queue>,
     runtime: tokio::runtime::Handle,
 }
@@ -109,10 +108,15 @@ pub struct Proposer {
 impl Proposer {
     /// Must be called within the runtime that is to carry the proposals.
     pub fn new(raft: Raft, fences: Fences) -> Self {
+        Self::with_clock(raft, fences, ClusterClock::default())
+    }
+
+    pub(crate) fn with_clock(raft: Raft, fences: Fences, clock: ClusterClock) -> Self {
         Self {
             shared: Arc::new(Shared {
                 raft,
                 fences,
+                clock,
                 queue: Mutex::default(),
                 runtime: tokio::runtime::Handle::current(),
             }),
@@ -154,9 +158,8 @@ impl Proposer {
         let (waiter, reply) = oneshot::channel();
         let (wait, formed) = {
             let mut queue = self.shared.queue.lock();
-            queue.time = queue.time.max(now());
             let item = v1::LogItem {
-                time: queue.time,
+                time: self.shared.clock.stamp().0,
                 level: crate::levels::of(&item),
                 item: Some(item),
             };

@@ -8,12 +8,14 @@
 //!   in transit
 //! - [`admin`]: forming, growing, shrinking the cluster, moving its leader; [`members`]: who they are, and where; [`failures`]: what a
 //!   person reads when openraft fails
+//! - `agreement`: stops a node whose leader has another history
 //! - [`formation`]: forms and repairs the cluster from a list of peers, without an operator
 //! - `addresses`: resolves the members' names ahead of elections; `failed_votes`: logs and counts those
 //! - [`purge`]: trims the log; [`departure`]: elections without waiting when the leader's process is gone
 
 pub(crate) mod addresses;
 pub mod admin;
+pub(crate) mod agreement;
 mod append_stream;
 pub mod departure;
 pub(crate) mod elections;

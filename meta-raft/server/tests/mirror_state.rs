@@ -674,6 +674,7 @@ fn a_digest_of_the_source_that_differs_is_noticed_and_one_that_agrees_is_counted
     let beat = source.region.state.beat(VOLUME).unwrap();
     assert_eq!(with(beat.clone()), (1, None));
     let wrong = v1::Beat {
+        log_index: 0,
         digest: vec![1; 16].into(),
         ..beat
     };

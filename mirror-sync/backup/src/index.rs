@@ -287,7 +287,7 @@ impl Index {
                 continue;
             };
             let touches = after.epoch == reach.position.epoch && after <= reach.position;
-            let fits = last.time < closes && bytes + size <= bytes_max;
+            let fits = (closes - span..closes).contains(&last.time) && bytes + size <= bytes_max;
             match runs.last_mut() {
                 Some(run) if touches && fits => run.push(name),
                 _ => {

@@ -21,6 +21,7 @@ pub mod index;
 pub mod lineage;
 pub mod replay;
 mod replica;
+mod timeline;
 pub mod upload;
 pub mod verify;
 

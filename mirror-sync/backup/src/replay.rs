@@ -16,6 +16,7 @@ use crate::codec::decode_piece;
 use crate::error::{Error, Result, show_time};
 use crate::index::{Index, Name, Point, Window};
 use crate::replica::{Observer, Replica};
+use crate::timeline::Timeline;
 use crate::verify::survey;
 
 /// Files that wait for the replay. Each has a few MiB at most.
@@ -33,21 +34,28 @@ pub enum At {
 }
 
 /// Which checkpoint a replay begins with, and where it ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     base: Point,
     /// It ends before the first entry that passes either the position or the time.
     end: Point,
+    timeline: Timeline,
 }
 
 impl Plan {
-    fn within(window: &Window, end: Point) -> Self {
-        let precedes = |it: &&Point| it.position <= end.position && it.time <= end.time;
-        let base = window.checkpoints.iter().rfind(precedes);
-        Self {
-            base: *base.unwrap_or(&window.checkpoints[0]),
+    fn within(window: &Window, end: Point, timeline: Timeline) -> Self {
+        let mut plan = Self {
+            base: window.checkpoints[0],
             end,
-        }
+            timeline,
+        };
+        let base = window.checkpoints.iter().rfind(|it| plan.includes(**it));
+        plan.base = *base.unwrap_or(&plan.base);
+        plan
+    }
+
+    fn includes(&self, point: Point) -> bool {
+        point.position <= self.end.position && self.timeline.corrected(point).time <= self.end.time
     }
 
     /// Every entry of a window.
@@ -58,18 +66,30 @@ impl Plan {
                 time: i64::MAX,
                 ..window.last
             },
+            timeline: Timeline::default(),
         }
     }
 
     fn at_position(windows: &[Window], position: Position) -> Option<Self> {
         let window = windows.iter().find(|it| it.contains(position))?;
         let time = i64::MAX;
-        Some(Self::within(window, Point { position, time }))
+        Some(Self::within(
+            window,
+            Point { position, time },
+            Timeline::default(),
+        ))
     }
 
     /// `newest` is the last moment that the backup is known to have had.
     fn of(contents: &Contents, newest: Option<Point>, at: &At) -> Result<Self> {
-        let windows = contents.windows();
+        let (mut windows, mut timeline) = (contents.windows(), Timeline::of(contents));
+        if let At::Time(time) = at {
+            timeline = timeline.searching(*time, meta_leader::clock::now());
+        }
+        for window in &mut windows {
+            window.first = timeline.corrected(window.first);
+            window.last = timeline.corrected(window.last);
+        }
         let lost = |time: i64| {
             let before = windows.iter().rfind(|it| it.first.time <= time);
             let problem = match before {
@@ -104,9 +124,11 @@ impl Plan {
         let is_final = |it: &Window| Some(it.last.position) >= newest.map(|it| it.position);
         if let Some(window) = before.filter(|it| time <= it.last.time || is_final(it)) {
             let position = window.last.position;
-            return Ok(Self::within(window, Point { position, time }));
+            return Ok(Self::within(window, Point { position, time }, timeline));
         }
-        let was_covered = (contents.promised()).any(|it| (it.0.time..=it.1.time).contains(&time));
+        let time_of = |point| timeline.corrected(point).time;
+        let was_covered =
+            (contents.promised()).any(|it| (time_of(it.0)..=time_of(it.1)).contains(&time));
         Err(Error::NotCovered(match (before, after) {
             (None, Some(after)) if !was_covered => format!(
                 "the backup reaches back only to {}",
@@ -217,18 +239,18 @@ impl Reader {
         mut observer: O,
     ) -> Result<(Replica, O)> {
         let (sender, inputs) = mpsc::channel(FILES_AHEAD);
-        let key = self.key.clone();
+        let (key, same) = (self.key.clone(), plan.clone());
         let applied = tokio::task::spawn_blocking(move || {
-            apply(plan, inputs, key.as_deref(), &mut replica, &mut observer)?;
+            apply(&same, inputs, key.as_deref(), &mut replica, &mut observer)?;
             Ok((replica, observer))
         });
-        let fed = self.feed(plan, sender).await;
+        let fed = self.feed(&plan, sender).await;
         let applied = applied.await?;
         fed.and(applied)
     }
 
     /// Ends early if the replay has stopped, which then knows why.
-    async fn feed(&self, plan: Plan, inputs: mpsc::Sender<Input>) -> Result {
+    async fn feed(&self, plan: &Plan, inputs: mpsc::Sender<Input>) -> Result {
         let mut index = self.contents.index.clone();
         let manifest = self.archive.require(Name::Checkpoint(plan.base), 0);
         let manifest: BackupManifest = manifest.await?;
@@ -245,7 +267,7 @@ impl Reader {
             return Ok(());
         }
         let mut at = plan.base;
-        let is_done = |at: Point| at.position >= plan.end.position || at.time > plan.end.time;
+        let is_done = |at: Point| at.position >= plan.end.position || !plan.includes(at);
         let mut logs = self.download(&index, index.chain(at.position));
         while !is_done(at) {
             let (name, read) = logs
@@ -280,13 +302,12 @@ impl Reader {
 type Downloads<'a> = futures::stream::BoxStream<'a, (Name, Result<Option<BackupPieces>>)>;
 
 fn apply(
-    plan: Plan,
+    plan: &Plan,
     mut inputs: mpsc::Receiver<Input>,
     key: Option<&AgeKey>,
     replica: &mut Replica,
     observer: &mut impl Observer,
 ) -> Result {
-    let wanted = |it: Point| it.position <= plan.end.position && it.time <= plan.end.time;
     while let Some(input) = inputs.blocking_recv() {
         let began = Instant::now();
         match input {
@@ -302,8 +323,17 @@ fn apply(
             Input::Log(name, file) => {
                 for piece in &file.pieces {
                     let log: BackupLog = decode_piece(name, piece, key)?;
+                    let mut next = Point::default();
+                    let wanted = |it| {
+                        next = it;
+                        plan.includes(it)
+                    };
                     if !replica.apply(&log, wanted, observer)? {
-                        return Ok(());
+                        let is_by_time = next.position <= plan.end.position;
+                        let is_known =
+                            plan.timeline
+                                .expect_between(replica.at(), plan.end.time, next);
+                        return if is_by_time { is_known } else { Ok(()) };
                     }
                 }
                 if Some(replica.at().position) < name.end().map(|end| end.position) {

@@ -180,7 +180,7 @@ impl Replica {
     pub(crate) fn apply(
         &mut self,
         log: &BackupLog,
-        wanted: impl Fn(Point) -> bool,
+        mut wanted: impl FnMut(Point) -> bool,
         observer: &mut impl Observer,
     ) -> Result<bool> {
         let logged = log.digest.iter();
@@ -220,7 +220,7 @@ impl Replica {
                 }
             }
             // The stamp of a batch from a mount with a fast clock can lie before earlier ones.
-            self.at.time = self.at.time.max(next.time);
+            self.at.time = command.time_after(self.at.time, next.time);
             self.at.position = next.position;
             match self.expected.remove(&next.position) {
                 Some(digest) if digest != self.sums.total().to_le_bytes()[..] => {

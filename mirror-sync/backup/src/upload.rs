@@ -2,7 +2,7 @@
 //!
 //! - `writer`: what the tasks of one backup share
 //! - `ship`: uploads the log; `checkpoint`: uploads all records; `catalog`: keeps the catalog current
-//! - `upkeep`: moves the horizon, and merges and expires files; `steady`: its clock
+//! - `upkeep`: moves the horizon, and merges and expires files
 //! - `drill`: verifies on a schedule; `turns`: which volume verifies or takes a checkpoint next
 //! - `watch`: demotes a volume that is behind or succeeded; `revocations`: repeats forgotten ones
 
@@ -11,7 +11,6 @@ mod checkpoint;
 mod drill;
 mod revocations;
 mod ship;
-mod steady;
 mod turns;
 mod upkeep;
 mod watch;

@@ -56,6 +56,8 @@ pub struct Event {
     pub restore_at: Option<i64>,
     #[serde(skip)]
     session: u64,
+    #[serde(skip)]
+    position: heliofs_proto::ids::Position,
 }
 
 /// The changes of `path`, which is relative to the volume's root, the oldest first. Writes to a file
@@ -81,11 +83,15 @@ pub async fn history(
     let mut events = Vec::new();
     for part in parts {
         let reader = part.reader(key.clone(), &workspace);
+        let retention = reader.contents.retention();
         for window in reader.contents.windows() {
+            let first = retention.corrected_time(window.first.position, window.first.time);
             let watcher = Watcher::new(VolumeId(found.volume.id), &path);
             let watched = reader.observe(&window, watcher).await.map_err(failure)?;
             events.extend(watched.into_events().map(|mut event| {
-                event.restore_at = event.restore_at.filter(|at| *at >= window.first.time);
+                // No time names the state before a change that a wrong clock has stamped.
+                event.time = retention.corrected_time(event.position, event.time);
+                event.restore_at = (event.restore_at).filter(|at| (first..event.time).contains(at));
                 event
             }));
         }

@@ -11,6 +11,7 @@ use heliofs_backup::lineage::{Holding, Lineage, evidence};
 use heliofs_backup::replay::Reader;
 use heliofs_backup::{Archive, Replica};
 use heliofs_proto::ids::Epoch;
+use heliofs_proto::limits::TIME_AHEAD_MAX;
 use heliofs_proto::v1::{self, BackupSecrets, StorageConfig};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -403,10 +404,16 @@ pub(super) async fn catch_up(origin: &Origin, found: &Found, at: &At) -> Result<
         At::Latest => status.now,
         At::Time(time) => status.now.min(*time),
     };
-    let reached = |it: &v1::BackupStatus| it.progress.as_ref().map_or(0, |it| it.recovery_point);
-    let has_ended = |it: &v1::BackupStatus| reached(it) >= wanted || has_problem(it);
-    let status = wait_for(target, CATCH_UP, has_ended).await?;
-    let is_reached = reached(&status) >= wanted;
+    // The recovery point is by the leader's clock. If that is ahead, it has passed every time.
+    let ours = chrono::Utc::now().timestamp_nanos_opt().unwrap_or(i64::MAX);
+    let is_ahead = status.now.saturating_sub(ours) > TIME_AHEAD_MAX;
+    let awaited = if is_ahead { status.now } else { wanted };
+    let is_reached = |it: &v1::BackupStatus| {
+        let reached = it.progress.as_ref().map_or(0, |it| it.recovery_point);
+        (awaited..=it.now.saturating_add(TIME_AHEAD_MAX)).contains(&reached)
+    };
+    let status = wait_for(target, CATCH_UP, |it| is_reached(it) || has_problem(it)).await?;
+    let is_reached = is_reached(&status);
     let info = BackupInfo::from(status);
     let in_bucket = || async { found.current().await.ok()?.contents.windows().pop() };
     if is_reached || *at == At::Latest || in_bucket().await.is_some_and(|it| it.last.time >= wanted)

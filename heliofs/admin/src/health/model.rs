@@ -78,6 +78,15 @@ pub struct Node {
     pub disk_nearly_full: bool,
     /// The volumes whose records it found corrupt.
     pub corrupt: Vec<String>,
+    /// How far its clock is from the leader's at least, if that is too far.
+    pub skew: Option<Duration>,
+    /// How far its clock has jumped back, if the cluster does not believe it.
+    pub clock_behind: Duration,
+    /// Its system time when it responded.
+    pub time: Option<SystemTime>,
+    /// Its TLS certificate, and the CA that has signed it.
+    pub certificate: Option<v1::Validity>,
+    pub authority: Option<v1::Validity>,
 }
 
 /// What a cluster's leader reports.

@@ -2,6 +2,7 @@
 
 mod backup;
 mod buckets;
+mod clocks;
 mod replicas;
 
 use std::collections::{BTreeMap, HashMap};
@@ -135,8 +136,12 @@ impl Observer {
         let Some(leader) = nodes::leader(answers) else {
             return now;
         };
-        let lagging = replicas::lagging(&self.cluster, leader, answers).await;
+        let (lagging, skews) = tokio::join!(
+            replicas::lagging(&self.cluster, leader, answers),
+            clocks::skews(&self.cluster, leader, answers),
+        );
         for node in Arc::make_mut(&mut now.nodes) {
+            node.skew = node.id.and_then(|id| skews.get(&id).copied());
             node.lacks_commits = node.id.is_some_and(|id| lagging.contains(&id));
         }
         // Nodes of separate clusters may have the same id.
@@ -200,7 +205,13 @@ fn node_list(answers: &[NodeAnswer], before: &[Node]) -> Vec<Node> {
         nodes::Node::Responding(state) => {
             let is_leader = all.leader == Some(state.node);
             let corrupt = answer.iter().flat_map(|status| &status.rot);
+            let status = answer.as_ref().ok();
             Node {
+                skew: None,
+                clock_behind: Duration::from_nanos(status.map_or(0, |it| it.clock_behind)),
+                time: status.and_then(|it| it.time).map(text::from_unix_nanos),
+                certificate: status.and_then(|it| it.certificate),
+                authority: status.and_then(|it| it.authority),
                 id: Some(state.node),
                 address: state.address.clone(),
                 error: None,

@@ -3,6 +3,7 @@
 //! These rules use no I/O and no clock.
 
 mod buckets;
+mod times;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -272,6 +273,7 @@ fn node(list: &mut List, region: &Region, node: &Node) {
                 format!("raft add {meta} {id} {address}"),
             );
     }
+    times::find(list, region, node, &who);
     if node.disk_nearly_full {
         list.add(
             Level::Critical,

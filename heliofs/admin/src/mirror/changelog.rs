@@ -291,6 +291,7 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
                 Some(Asked::Unmark(name)) => ("unmark", Some(name)),
                 Some(Asked::Hold(hold)) => ("hold", Some(&hold.name)),
                 Some(Asked::Release(name)) => ("release", Some(name)),
+                Some(Asked::CorrectClock(_)) => ("correct-clock", None),
                 None => ("unknown", None),
             };
             ("retain", json!({ "change": change, "name": name }))

@@ -62,6 +62,9 @@ pub(crate) enum Command {
     Snapshot(Place),
     /// Flush and compact the state database of every node, one node at a time.
     Compact(Place),
+    /// Confirm that the leader's clock is right after it has jumped back. File times then follow it
+    /// again.
+    AcceptClock(Place),
     /// Form a new cluster from one surviving node after a majority of the disks is permanently lost.
     Recover(recover::Options),
     /// Compare the digests of a volume's metadata on all nodes.
@@ -135,6 +138,19 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         Command::Transfer { place, id } => {
             place.cluster()?.transfer(NodeId(id)).await?;
             done(format!("node {id} is the leader"), json!({ "leader": id }))
+        }
+        Command::AcceptClock(place) => {
+            let set_back = place.cluster()?.accept_clock().await?;
+            let text = if set_back.is_zero() {
+                "the leader's clock is not behind the cluster's time, so nothing was changed"
+                    .to_owned()
+            } else {
+                format!(
+                    "set the cluster's time back by {}",
+                    health::text::span(set_back)
+                )
+            };
+            done(text, json!({ "set_back_seconds": set_back.as_secs() }))
         }
         Command::Digest { access, url, name } => {
             digest(&access.target(&url, name.as_deref())?, json).await

@@ -328,7 +328,7 @@ fn commit_file<V: View>(
         inode.mtime = mtime(inode.mtime, written, txn.time);
         inode.ctime = match file.kill_suidgid {
             true => txn.time,
-            false => inode.ctime.max(written),
+            false => advanced_ctime(txn, inode.ctime, written),
         };
     }
     if let Some(attributes) = &attributes {
@@ -336,6 +336,16 @@ fn commit_file<V: View>(
     }
     txn.put_inode(ino, &inode)?;
     Ok(inode.attr(ino))
+}
+
+/// The ctime after a buffered change that was made at `changed`. A time in the future is from a clock
+/// that has been corrected since, and would hide every change until then.
+pub(super) fn advanced_ctime<V>(txn: &Txn<V>, current: UnixNanos, changed: UnixNanos) -> UnixNanos {
+    if txn.core_level >= heliofs_proto::limits::CORE_LEVEL_CLOCKS {
+        mtime(current, changed, txn.time)
+    } else {
+        current.max(changed)
+    }
 }
 
 /// The time of the write, which is not later than the command's. Somebody else's change in between stays visible, so that mtime

@@ -8,7 +8,7 @@ use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, MOMENTS_MAX};
 use heliofs_proto::v1::{self, Moment, Retention, retain::Change};
 
 use crate::keys;
-use crate::records::RetentionRecord;
+use crate::records::{HeadRecord, RetentionRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
@@ -26,12 +26,33 @@ pub(crate) fn retain<V: View>(txn: &mut Txn<V>, op: &v1::Retain) -> OpResult {
     let RetentionRecord(mut retention) = txn.get(&key)?.unwrap_or_default();
     let now = Moment::new(txn.position, txn.time);
     let asked = op.change.as_ref().ok_or(FsError::NotSupported)?;
+    if let Change::CorrectClock(_) = asked {
+        // The head is written last, so it still has the former time.
+        let head: Option<HeadRecord> = txn.get(&keys::head(txn.volume))?;
+        note_correction(&mut retention, head.unwrap_or_default().time.0, &now);
+    }
     change(&mut retention, asked, now)?;
     match retention == Retention::default() {
         true => txn.remove(key)?,
         false => txn.put(key, &RetentionRecord(retention))?,
     }
     Ok(v1::Reply::default())
+}
+
+/// Records that the volume's time has changed from `former` to that of `now`.
+fn note_correction(retention: &mut Retention, former: i64, now: &Moment) {
+    if now.time >= former {
+        return;
+    }
+    let step = former.abs_diff(now.time);
+    retention.clock_set_back = retention.clock_set_back.saturating_add(step);
+    if retention.backup.is_some() {
+        // Without the oldest one, a restore rejects the times up to the next.
+        if retention.clock_corrections.len() >= MOMENTS_MAX {
+            retention.clock_corrections.remove(0);
+        }
+        retention.clock_corrections.push(now.clone());
+    }
 }
 
 fn change(retention: &mut Retention, asked: &Change, now: Moment) -> Result<(), FsError> {
@@ -44,6 +65,7 @@ fn change(retention: &mut Retention, asked: &Change, now: Moment) -> Result<(), 
             retention.removing |= retention.backup.take().is_some();
             retention.horizon = None;
             retention.marks.clear();
+            retention.clock_corrections.clear();
         }
         Change::BackupRemoved(_) => retention.removing = false,
         Change::Begin(_) | Change::Advance(_) | Change::Mark(_) if retention.backup.is_none() => {
@@ -57,6 +79,7 @@ fn change(retention: &mut Retention, asked: &Change, now: Moment) -> Result<(), 
             if horizon.at() < to.at() {
                 horizon.clone_from(to);
                 retention.marks.retain(|mark| mark.at() >= to.at());
+                retention.clock_corrections.retain(|it| it.at() > to.at());
             }
         }
         Change::Mark(mark) => match retention.marks.iter().find(|it| it.name == mark.name) {
@@ -84,6 +107,7 @@ fn change(retention: &mut Retention, asked: &Change, now: Moment) -> Result<(), 
             }
         },
         Change::Release(name) => remove(&mut retention.holds, name)?,
+        Change::CorrectClock(_) => {}
     }
     Ok(())
 }

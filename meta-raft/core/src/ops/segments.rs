@@ -16,7 +16,9 @@ use crate::change::Corruption;
 use crate::limits::{
     CORE_LEVEL_FAST_PATHS, EXTENTS_PER_COMMAND_MAX, EXTENTS_WEIGHED_MAX, IN_PLACE_RECORDS_MAX,
 };
-use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
+use crate::records::{
+    ExtentData, ExtentRecord, InodeRecord, RetentionRecord, SegmentBlockRecord, SegmentRecord,
+};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 use crate::{inline, keys};
@@ -51,7 +53,10 @@ pub(crate) fn allocate<V: View>(txn: &mut Txn<V>, op: &v1::SegmentsAllocate) -> 
     if !whole || op.count > SEGMENTS_ALLOCATE_MAX || txn.session == SessionId::SYSTEM {
         return Err(FsError::Invalid.into());
     }
-    let (epoch, time) = (txn.epoch(), txn.time);
+    let RetentionRecord(retention) = txn.get(&keys::retention(txn.volume))?.unwrap_or_default();
+    // After a correction, IDs go on rising from where the wrong clock has left them.
+    let time = UnixNanos(txn.time.0.saturating_add_unsigned(retention.clock_set_back));
+    let epoch = txn.epoch();
     let follows_clock = txn.core_level >= CORE_LEVEL_REGIONS;
     let counters = txn.counters()?;
     if follows_clock {

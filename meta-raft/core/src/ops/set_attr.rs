@@ -50,7 +50,8 @@ pub(super) fn apply_buffered<V: View>(
         ..v1::SetAttr::default()
     };
     // Programs have seen this time, so the commit must not look like another change.
-    let ctime = inode.ctime.max(UnixNanos(buffered.ctime).min(txn.time));
+    let ctime =
+        super::commit::advanced_ctime(txn, inode.ctime, UnixNanos(buffered.ctime).min(txn.time));
     change(txn, ino, inode, &op)?;
     inode.ctime = ctime;
     if op.uid.or(op.gid).is_some() {

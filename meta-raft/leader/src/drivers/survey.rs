@@ -81,7 +81,10 @@ async fn step(leader: &Leader, volume: &VolumeSessions) -> Result<(), Corruption
 async fn take(leader: &Leader, volume: &VolumeSessions) -> Result<(), Corruption> {
     let records = leader.records();
     let first = records.snapshot_view(|view| query::orphans(view, volume.id, Ino(0), 1))?;
-    let head = records.snapshot_view(|view| query::head(view, volume.id))?;
+    let (head, retention) = records.snapshot_view(|view| {
+        let head = query::head(view, volume.id)?;
+        Ok::<_, Corruption>((head, query::retention(view, volume.id)?))
+    })?;
     let Some(head) = head.filter(|_| !first.is_empty()) else {
         return Ok(());
     };
@@ -93,6 +96,7 @@ async fn take(leader: &Leader, volume: &VolumeSessions) -> Result<(), Corruption
     let Some(mut survey) = volume.soft().begin_survey(head.time.0, Instant::now()) else {
         return Ok(());
     };
+    survey.clock_set_back = retention.clock_set_back;
     let open = std::mem::take(&mut survey.open);
     for page in open.chunks(PAGE_MAX) {
         records.snapshot_view(|view| {
@@ -113,8 +117,8 @@ async fn take(leader: &Leader, volume: &VolumeSessions) -> Result<(), Corruption
     Ok(())
 }
 
-/// Clears a page of orphans if the survey's absent sessions have ended. Returns whether it was the
-/// last page.
+/// Clears a page of orphans if the survey's absent sessions have ended. Returns whether the
+/// survey is of no further use.
 pub(crate) fn sweep(
     hub: &Hub,
     volume: &VolumeSessions,
@@ -130,6 +134,11 @@ pub(crate) fn sweep(
     };
     let records = hub.records();
     let page = records.snapshot_view(|view| query::orphans(view, volume.id, after, PAGE_MAX))?;
+    // After a correction of the clock, new orphans would pass for old ones.
+    let retention = records.snapshot_view(|view| query::retention(view, volume.id))?;
+    if retention.clock_set_back != survey.clock_set_back {
+        return Ok(true);
+    }
     let mut soft = volume.soft();
     for (ino, orphan) in &page {
         soft.survey.swept = ino.0;

@@ -145,6 +145,7 @@ impl Soft {
             before,
             absent,
             open,
+            ..v1::OrphanSurvey::default()
         });
         self.survey.current.clone()
     }

@@ -1,7 +1,7 @@
 //! What a token's text is good for, as this node knows it.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -74,6 +74,8 @@ pub struct Authority {
     awaited: Arc<ArcSwapOption<Bytes>>,
     objects: watch::Receiver<Arc<Objects>>,
     gate: ReadGate,
+    /// See [`crate::raft::agreement::Agreement::conflict`].
+    pub(crate) conflict: Arc<OnceLock<String>>,
 }
 
 impl Authority {
@@ -84,6 +86,7 @@ impl Authority {
             awaited: Arc::default(),
             objects,
             gate,
+            conflict: Arc::default(),
         }
     }
 

@@ -107,6 +107,13 @@ where
         let authority = self.authority.clone();
         let caller = Caller::of(&request);
         let is_query = rules::is_query(request.uri().path());
+        if authority.conflict.get().is_some() && request.uri().path() != "/heliofs.v1.Admin/Status"
+        {
+            // The caller goes to another node.
+            let stopped =
+                Status::unavailable("the node has stopped, because its leader has another history");
+            return Box::pin(std::future::ready(Ok(stopped.into_http())));
+        }
         Box::pin(async move {
             let grant = match caller.admit(&authority).await {
                 Ok(grant) => grant,

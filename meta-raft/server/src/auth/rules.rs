@@ -66,6 +66,7 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Backups/Status", &[Volume, Metrics]),
     ("/heliofs.v1.Backups/Change", ADMINS),
     ("/heliofs.v1.Clients/Evict", ADMINS),
+    ("/heliofs.v1.Clock/Accept", ADMINS),
     (
         "/heliofs.v1.Health/CheckBuckets",
         &[Volume, Metrics, Proxy, Replication],

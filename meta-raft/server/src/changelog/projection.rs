@@ -170,7 +170,7 @@ impl Projection {
 
     fn command(&mut self, time: i64, command: v1::Command, found: &mut Found) {
         self.next = meta_core::next_position(self.met(), &command);
-        self.time = self.time.max(UnixNanos(time));
+        self.time = UnixNanos(command.time_after(self.time.0, time));
         if self.next > self.after {
             found.entries.push(v1::ChangelogEntry {
                 position: Some(self.next.into()),

@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::{beats, copies, kept, pins, trash, trash_names};
+use super::{beats, clock, copies, kept, pins, trash, trash_names};
 use crate::sessions::Context;
 
 /// Follows the leadership until `stop`.
@@ -14,6 +14,8 @@ pub async fn run(ctx: Context, stop: CancellationToken) {
 /// See [`meta_leader::Node::drivers`].
 pub(crate) fn drivers(ctx: &Context) -> Vec<BoxFuture<'static, ()>> {
     vec![
+        Box::pin(clock::correct(ctx.clone())),
+        Box::pin(clock::record(ctx.clone())),
         Box::pin(trash::run(ctx.clone())),
         Box::pin(trash_names::run(ctx.clone())),
         Box::pin(copies::run(ctx.clone())),

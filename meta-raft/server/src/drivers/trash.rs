@@ -8,7 +8,6 @@ use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::{Corruption, query, trash};
 use meta_leader::Node;
-use meta_leader::clock::clock;
 
 use super::{Step, known, rest};
 use crate::sessions::Context;
@@ -16,6 +15,8 @@ use crate::sessions::hub::VolumeSessions;
 
 /// An hour is over once an hour.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
+
+const HOUR: Duration = Duration::from_secs(3600);
 
 /// Hours in one page of the listing; the oldest were made first and stand first.
 const HOURS: u32 = 1000;
@@ -31,26 +32,22 @@ pub(super) async fn run(ctx: Context) {
 }
 
 async fn expire(ctx: &Context, volume: &VolumeSessions) {
-    let hours = expired(ctx, volume).unwrap_or_else(|corruption| {
+    let changes = due(ctx, volume).unwrap_or_else(|corruption| {
         ctx.damage.report("the trash", &corruption);
         Vec::new()
     });
-    for (parent, name) in hours {
+    for (name, op) in changes {
         // An earlier leader may still serve reads to sessions whose lease has not run out.
         volume.caches_known().await;
         let began = Instant::now();
-        let shown = String::from_utf8_lossy(&name).into_owned();
-        let op = Op::RemoveTree(v1::RemoveTree {
-            parent: parent.0,
-            name,
-        });
+        let done = match op {
+            Op::Rename(_) => "renamed an hour of the trash that lay in the future",
+            _ => "removed from the trash",
+        };
         let step = match ctx.propose(volume.id, op).await {
             Ok(reply) if reply.error() == FsError::None => {
-                tracing::info!(
-                    volume = ctx.state.name(volume.id),
-                    hour = shown,
-                    "removed from the trash"
-                );
+                let hour = String::from_utf8_lossy(&name).into_owned();
+                tracing::info!(volume = ctx.state.name(volume.id), hour, "{done}");
                 Step::More
             }
             // Removed by hand meanwhile, or no leader any more: looked at again next time.
@@ -60,8 +57,8 @@ async fn expire(ctx: &Context, volume: &VolumeSessions) {
     }
 }
 
-/// The trash and the hours of it that are over.
-fn expired(ctx: &Context, volume: &VolumeSessions) -> Result<Vec<(Ino, Bytes)>, Corruption> {
+/// The hours of the trash that need a change, each with its change.
+fn due(ctx: &Context, volume: &VolumeSessions) -> Result<Vec<(Bytes, Op)>, Corruption> {
     if ctx.state.is_mirror(volume.id) {
         // The source's removals are replayed.
         return Ok(Vec::new());
@@ -79,18 +76,45 @@ fn expired(ctx: &Context, volume: &VolumeSessions) -> Result<Vec<(Ino, Bytes)>, 
             // No trash yet.
             return Ok(Vec::new());
         };
-        let names = page.entries.into_iter().map(|entry| entry.name);
-        let last = last_expired(days);
-        let over = names.filter(|name| is_hour(name) && **name <= *last.as_bytes());
-        Ok(over.map(|name| (ino, name)).collect())
+        let names: Vec<Bytes> = page.entries.into_iter().map(|entry| entry.name).collect();
+        let clock = ctx.state.clock();
+        Ok(plan(ino, &names, clock.expiry(period(days)), clock.stamp()))
     })
 }
 
-/// The name of the latest hour that is over: its last minute is `days` ago. By this node's clock, as the stamps are a leader's.
-fn last_expired(days: u32) -> String {
-    let kept = Duration::from_secs((u64::from(days) * 24 + 1) * 3600);
-    let then = clock().saturating_sub(kept);
-    trash::hour_name(UnixNanos(i64::try_from(then.as_nanos()).unwrap_or(0)))
+/// How long an hour is kept from its beginning, so that its last minute gets `days`.
+pub(super) fn period(days: u32) -> Duration {
+    HOUR * days.saturating_mul(24).saturating_add(1)
+}
+
+/// Removes the hours up to that of `expiry`. An hour that a wrong clock has put in the future would
+/// stay until then, so it becomes the next hour, which no removal has used yet.
+fn plan(trash: Ino, names: &[Bytes], expiry: UnixNanos, now: UnixNanos) -> Vec<(Bytes, Op)> {
+    let name_of = |time| Bytes::from(trash::hour_name(time));
+    let next = name_of(UnixNanos(now.0.saturating_add(HOUR.as_nanos() as i64)));
+    let (last, parent) = (name_of(expiry), trash.0);
+    let hours = names.iter().filter(|name| is_hour(name)).cloned();
+    let mut changes = Vec::new();
+    for name in hours.clone().filter(|name| *name <= last) {
+        changes.push((
+            name.clone(),
+            Op::RemoveTree(v1::RemoveTree { parent, name }),
+        ));
+    }
+    if let Some(name) = hours.filter(|name| *name >= next).min()
+        && name != next
+    {
+        let rename = v1::Rename {
+            parent,
+            name: name.clone(),
+            new_parent: parent,
+            new_name: next,
+            no_replace: true,
+            exchange: false,
+        };
+        changes.push((name, Op::Rename(rename)));
+    }
+    changes
 }
 
 /// `YYYY-MM-DD-HH`: what else lies in the trash is somebody's own. Order of these names is order of time.
@@ -112,12 +136,27 @@ mod tests {
         for other in [&b"2026-11-22"[..], b"2026-11-22-7x", b"2026_11-22-07", b""] {
             assert!(!is_hour(other));
         }
-        let now = clock();
-        let hour = |hours_ago: u64| {
-            let then = now - Duration::from_secs(hours_ago * 3600);
-            trash::hour_name(UnixNanos(then.as_nanos() as i64))
-        };
-        let last = last_expired(2);
-        assert!(hour(48) > last && hour(50) <= last);
+        assert_eq!(planned(&[-50, -49, -48, 0]), ["remove -50", "remove -49"]);
+    }
+
+    #[test]
+    fn hours_in_the_future_become_the_next_hour_one_at_a_time() {
+        assert_eq!(planned(&[0, 721, 720]), ["rename 720 to 1"]);
+        assert_eq!(planned(&[0, 1, 721]), [""; 0]);
+    }
+
+    /// The changes to a trash of two days. Hours count from the present one.
+    fn planned(hours: &[i64]) -> Vec<String> {
+        let time = |hour: i64| UnixNanos((500_000 + hour) * HOUR.as_nanos() as i64 + 1);
+        let name = |hour: i64| Bytes::from(trash::hour_name(time(hour)));
+        let number = |named: &Bytes| (-99..999).find(|it| name(*it) == named).unwrap();
+        let names: Vec<Bytes> = hours.iter().copied().map(name).collect();
+        let expiry = UnixNanos(time(0).0 - period(2).as_nanos() as i64);
+        let changes = plan(Ino(2), &names, expiry, time(0)).into_iter();
+        let shown = changes.map(|(hour, op)| match op {
+            Op::Rename(op) => format!("rename {} to {}", number(&hour), number(&op.new_name)),
+            _ => format!("remove {}", number(&hour)),
+        });
+        shown.collect()
     }
 }

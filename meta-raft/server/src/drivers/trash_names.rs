@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use heliofs_proto::ids::{Ino, UnixNanos, VolumeId};
+use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use meta_core::query;
@@ -81,7 +81,7 @@ pub(crate) fn left_out(ctx: &Context, volume: VolumeId, command: &v1::Command) -
         ctx.damage.report("records for the trash", &corruption);
         None
     })?;
-    let hour = trash::hour_name(UnixNanos(i64::try_from(clock().as_nanos()).unwrap_or(0)));
+    let hour = trash::hour_name(ctx.state.clock().stamp());
     Some(LeftOut { hour, name })
 }
 

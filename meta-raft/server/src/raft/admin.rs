@@ -1,14 +1,16 @@
 //! Forms, grows and shrinks the cluster, moves its leader, tells how it is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use heliofs_proto::ids::{ClusterId, NodeId};
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::admin_client::AdminClient;
 use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::limits::{CORE_LEVEL_MAX, core_level_known};
-use meta_transport::Refusal;
+use meta_transport::tls::Tls;
+use meta_transport::{Certificate, Refusal};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, Instant, LogIdOptionExt, LogIndexOptionExt, ServerState};
@@ -86,6 +88,17 @@ pub struct RaftAdmin {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) room: Room,
     pub(crate) quorum: QuorumProbe,
+    pub(crate) tls: Option<Arc<Tls>>,
+    /// See [`super::agreement::Agreement::conflict`].
+    pub(crate) conflict: Arc<OnceLock<String>>,
+}
+
+fn validity(certificate: &Certificate) -> v1::Validity {
+    let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs());
+    v1::Validity {
+        from: seconds(certificate.from),
+        until: seconds(certificate.until),
+    }
 }
 
 pub(super) fn refused(why: impl Into<String>) -> AdminError {
@@ -437,6 +450,7 @@ impl RaftAdmin {
 
     /// This node's view of the cluster; `build` and `sessions` are for the caller to fill in.
     pub fn status(&self) -> v1::StatusResponse {
+        let tls = self.tls.as_deref().map(meta_transport::tls::Status::of);
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = &metrics.membership_config;
@@ -487,14 +501,19 @@ impl RaftAdmin {
             snapshot_index: index(metrics.snapshot),
             nodes: nodes.collect(),
             store_uuid: self.identity.store.to_vec().into(),
-            fatal: match &metrics.running_state {
-                Ok(()) => String::new(),
-                Err(fatal) => why_stopped(fatal),
+            fatal: match (self.conflict.get(), &metrics.running_state) {
+                (Some(conflict), _) => conflict.clone(),
+                (None, Ok(())) => String::new(),
+                (None, Err(fatal)) => why_stopped(fatal),
             },
             rot: self.state.rot(),
             short_of_room: self.room.is_short(),
             spare_bytes: Some(self.room.spare_bytes()),
             item_level_max: crate::levels::known(),
+            time: Some(meta_leader::clock::now()),
+            clock_behind: self.state.clock().behind().as_nanos() as u64,
+            certificate: tls.as_ref().and_then(|it| it.own.as_ref()).map(validity),
+            authority: tls.as_ref().and_then(|it| it.issuer()).map(validity),
             ..v1::StatusResponse::default()
         }
     }

@@ -37,6 +37,8 @@ pub(super) struct AppendLink {
     answers: Streaming<v1::AppendResponse>,
     outstanding: usize,
     broken: bool,
+    /// An entry and its checksum, for the next request that follows that entry.
+    pub(super) checksum: Option<(LogId, u32)>,
 }
 
 pub(super) type Answer = RpcResult<StreamAppendResult<TypeConfig>>;
@@ -50,6 +52,7 @@ impl AppendLink {
             answers: answers.into_inner(),
             outstanding: 0,
             broken: false,
+            checksum: None,
         })
     }
 
@@ -218,7 +221,10 @@ where
             self.commit = request.leader_commit;
             self.commit_due = Instant::now() + COMMIT_EVERY;
         }
-        let sent = self.link.requests.try_send(request_to_wire(request));
+        let follows = |it: &mut (LogId, u32)| Some(it.0) == request.prev_log_id;
+        let checksum = self.link.checksum.take_if(follows).map(|it| it.1);
+        let request = request_to_wire(request, checksum);
+        let sent = self.link.requests.try_send(request);
         self.link.broken |= sent.is_err();
     }
 
@@ -235,8 +241,12 @@ async fn next<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
     }
 }
 
-fn request_to_wire(request: AppendEntriesRequest<TypeConfig>) -> v1::AppendRequest {
+fn request_to_wire(
+    request: AppendEntriesRequest<TypeConfig>,
+    prev_checksum: Option<u32>,
+) -> v1::AppendRequest {
     v1::AppendRequest {
+        prev_checksum,
         vote: Some(wire::vote_to_wire(&request.vote)),
         prev_log_id: request.prev_log_id.map(wire::log_id_to_wire),
         entries: request.entries.iter().map(wire::entry_to_wire).collect(),
@@ -265,6 +275,7 @@ mod tests {
             answers: Streaming::new_request(codec.decoder(), body, None, None),
             outstanding: 0,
             broken: false,
+            checksum: None,
         };
         for _ in 0..2 {
             let heartbeat = futures::stream::iter([AppendEntriesRequest {

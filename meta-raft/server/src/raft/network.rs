@@ -44,8 +44,8 @@ use super::types::{LogId, RaftPeer, Snapshot, TypeConfig, Vote};
 use super::wire;
 use crate::auth::TokenBearer;
 use crate::read_gate::ReadError;
-use crate::store::State;
 use crate::store::identity::Identity;
+use crate::store::{LogStore, State};
 
 /// Chunks of a snapshot that wait for the network.
 const SNAPSHOT_CHUNKS_AHEAD: usize = 4;
@@ -111,6 +111,8 @@ pub struct Dialer {
     members: MembersWatch,
     pub(crate) failed_votes: Arc<FailedVotes>,
     pub(crate) snapshot_bytes: SnapshotBytes,
+    /// This node's log, for the checksums with which replication begins.
+    pub(crate) log: Option<LogStore>,
 }
 
 impl Dialer {
@@ -131,6 +133,7 @@ impl Dialer {
             dial: dial.with_cached_names(),
             failed_votes: Arc::new(FailedVotes::new()),
             snapshot_bytes: SnapshotBytes::new(),
+            log: None,
             connect_timeout: patience / 2,
             idle_max: patience,
         }
@@ -526,8 +529,16 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 Some(due) => *due = Instant::now() + HEARTBEAT_COMMIT_EVERY,
                 None => {}
             }
+            let checksum = match (&self.dialer.log, first.prev_log_id) {
+                (Some(log), Some(prev)) if self.commit_due.is_none() => {
+                    super::agreement::checksum(log, prev).await
+                }
+                _ => None,
+            };
+            let checksum = first.prev_log_id.zip(checksum);
             let input = futures::stream::iter([first]).chain(input);
             let link = self.link().await?;
+            link.checksum = checksum;
             let answers = link.run(input, idle_max).inspect(move |answer| {
                 if let Ok(answer) = answer {
                     acknowledged.hear(target, answer);

@@ -17,10 +17,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::Raft;
+use super::agreement::Agreement;
 use super::departure::AppendEnds;
 use super::network::{header, hex};
 use super::snapshot::incoming::Incoming;
 use super::snapshot::{Receiver, disk, on_disk, parse_header};
+use super::types::{SnapshotMeta, Vote};
 use super::wire::{self, BadMessage, VoteKind};
 use crate::grpc::checks::Answer;
 use crate::read_gate::{ReadError, ReadGate};
@@ -39,6 +41,7 @@ pub struct TransportService {
     ends: AppendEnds,
     cancel: CancellationToken,
     pub(crate) incoming: Incoming,
+    pub(crate) agreement: Option<Agreement>,
     /// What was said already: whoever is refused asks again many times a second.
     told: Mutex<BTreeSet<String>>,
 }
@@ -76,7 +79,19 @@ impl TransportService {
             identity,
             ends,
             cancel,
+            agreement: None,
             told: Mutex::default(),
+        }
+    }
+
+    /// The header of a snapshot, unless that contradicts what this node has committed.
+    fn offered(&self, header: Option<v1::SnapshotHeader>) -> Result<(Vote, SnapshotMeta), Status> {
+        let (vote, meta) = parse_header(header)?;
+        match &self.agreement {
+            Some(it) if !it.admits_ids(vote, meta.last_log_id.into_iter()) => {
+                Err(stopped("this node has another history"))
+            }
+            _ => Ok((vote, meta)),
         }
     }
 
@@ -186,14 +201,22 @@ impl RaftTransport for TransportService {
             // Goes when the stream goes, whichever side ends it.
             let _end = &end;
             let message = message.map_err(|status| status.to_string())?;
-            wire::append_request_from_wire(message).map_err(|error| error.to_string())
+            let checksum = message.prev_checksum;
+            let request = wire::append_request_from_wire(message);
+            Ok::<_, String>((request.map_err(|error| error.to_string())?, checksum))
         });
         // openraft wants requests, not results: the first that can't be read ends the stream, and the peer opens another.
-        let input = input.scan((), move |(), request| {
-            let request = request
+        let state = (input, self.agreement.clone());
+        let input = futures::stream::unfold(state, move |(mut input, agreement)| async move {
+            let (request, checksum) = (input.next().await?)
                 .inspect_err(|error| tracing::debug!(%error, from, "an append stream ended"))
-                .ok();
-            futures::future::ready(request)
+                .ok()?;
+            if let Some(agreement) = &agreement
+                && !agreement.admits(&request, checksum).await
+            {
+                return None;
+            }
+            Some((request, (input, agreement)))
         });
         let answers = self.raft.stream_append(input).map(|answer| match answer {
             Ok(answer) => {
@@ -215,7 +238,7 @@ impl RaftTransport for TransportService {
         let from = self.admit(request.metadata(), request.extensions()).await?;
         let mut chunks = request.into_inner();
         let first = chunks.message().await?;
-        let (vote, meta) = parse_header(first.and_then(|chunk| chunk.header))?;
+        let (vote, meta) = self.offered(first.and_then(|chunk| chunk.header))?;
         tracing::info!(from, last = ?meta.last_log_id, "receiving a snapshot");
         let path = self.state.receiving().map_err(disk)?;
         let mut receiver = Receiver::new(path);
@@ -241,7 +264,11 @@ impl RaftTransport for TransportService {
         request: Request<v1::TransferSnapshotRequest>,
     ) -> Answer<v1::TransferSnapshotResponse> {
         let from = self.admit(request.metadata(), request.extensions()).await?;
-        let response = self.incoming.step(from, request.into_inner()).await?;
+        let request = request.into_inner();
+        if let Some(v1::transfer_snapshot_request::Step::Begin(offer)) = &request.step {
+            self.offered(offer.header.clone())?;
+        }
+        let response = self.incoming.step(from, request).await?;
         Ok(Response::new(response))
     }
 

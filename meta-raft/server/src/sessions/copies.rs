@@ -144,7 +144,8 @@ async fn take_check(
         .unwrap_or(i64::MAX)
         .saturating_mul(1_000_000);
     // Never: the bucket was filled by a release that did not check.
-    let is_due = check.ended == 0 || check.ended.saturating_add(due) <= clock::now();
+    // A time in the future is from a wrong clock.
+    let is_due = check.ended == 0 || clock::now().saturating_sub(check.ended).abs() >= due;
     if state.first_walk || !(check.under_way || is_due) {
         volume.soft().copies.end_check(session);
         return Ok(refused(state));

@@ -7,7 +7,6 @@ use heliofs_proto::ids::{Epoch, SegmentId, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, FsError, local_command::Op, response};
 use meta_core::{Corruption, View, keys, query};
 pub use meta_leader::chores::SegmentLeases;
-use meta_leader::clock::clock;
 use meta_leader::{Failed, Pinned};
 
 use super::hub::VolumeSessions;
@@ -69,7 +68,7 @@ pub(super) async fn serve(
     }
     // Read before the candidates: what dies in a later one is asked about with an earlier one, and kept.
     let epoch = state.position(id).map_or(Epoch(0), |at| at.epoch);
-    let queued = state.deletions(id, shown, freed_before(grace_seconds), max + leased);
+    let queued = state.deletions(id, shown, freed_before(ctx, grace_seconds), max + leased);
     let mut candidates = queued.map_err(store_error)?;
     // Their upload would come after the deletion.
     candidates.retain(|segment| !state.is_dirty(id, *segment));
@@ -92,7 +91,7 @@ pub(crate) fn is_neglected(ctx: &Context, id: VolumeId) -> Result<bool, Corrupti
         return Ok(false);
     }
     let settings = state.snapshot_view(|view| query::settings(view, id))?;
-    let freed_before = freed_before(settings.unwrap_or_default().deletion_grace_seconds);
+    let freed_before = freed_before(ctx, settings.unwrap_or_default().deletion_grace_seconds);
     let due = state.deletions(id, None, freed_before, 1);
     Ok(!due.map_err(store_error)?.is_empty())
 }
@@ -153,9 +152,7 @@ fn dead(
     Ok(dead)
 }
 
-/// What was freed before this moment may go. By this node's clock, which stamped most of the queue: a volume's own time
-/// stands still while nothing changes.
-fn freed_before(grace_seconds: u64) -> UnixNanos {
-    let then = clock().saturating_sub(Duration::from_secs(grace_seconds));
-    UnixNanos(i64::try_from(then.as_nanos()).unwrap_or(i64::MAX))
+/// What was freed before this moment may go.
+fn freed_before(ctx: &Context, grace_seconds: u64) -> UnixNanos {
+    ctx.state.clock().expiry(Duration::from_secs(grace_seconds))
 }

@@ -94,6 +94,20 @@ impl Digest {
         }
     }
 
+    /// Loud if this replica was never at the position of a beat that is younger than its history.
+    pub(super) fn expect_passed(&mut self, volume: &str, beat: &v1::Beat) {
+        let position = beat.position.map(Position::from).unwrap_or_default();
+        let place = self.history.binary_search_by_key(&position, |it| it.0);
+        let is_forgotten = place == Err(0) && self.history.len() >= HISTORY;
+        if place.is_err() && !is_forgotten && self.diverged.is_none() {
+            self.diverged = Some(position);
+            tracing::error!(
+                volume, mine = %self.position, theirs = %position,
+                "this replica has another history than the leader: replace it; compare `heliofs raft digest`"
+            );
+        }
+    }
+
     /// The sum of all sums.
     pub fn total(&self) -> u128 {
         self.total

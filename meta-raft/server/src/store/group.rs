@@ -1,6 +1,7 @@
 //! One applied group: any number of log entries, one overlay, one write batch.
 
 mod backups;
+mod clock;
 mod copies;
 mod dirty;
 mod kept;
@@ -235,6 +236,7 @@ struct Group<'g, 'e> {
     items: Vec<AppliedItem<'e>>,
     volumes_changed: bool,
     objects_changed: bool,
+    clock_changed: bool,
 }
 
 impl State {
@@ -264,6 +266,7 @@ impl State {
             items: Vec::new(),
             volumes_changed: false,
             objects_changed: false,
+            clock_changed: false,
         };
         let mut outcomes = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -271,7 +274,11 @@ impl State {
         }
         let copies_changed = !group.copies_changed.is_empty() || group.volumes_changed;
         let (objects_changed, volumes_changed) = (group.objects_changed, group.volumes_changed);
+        let clock_changed = group.clock_changed;
         let items = group.write(entries)?;
+        if clock_changed {
+            self.clock().set(memory.clock);
+        }
         if objects_changed {
             self.set_objects(&memory);
         }
@@ -329,6 +336,10 @@ impl<'e> Group<'_, 'e> {
                     let volume = VolumeId(beat.volume);
                     if let Some(known) = self.memory.volumes.get_mut(&volume) {
                         known.digest.compare(&known.record.name, beat);
+                        // An earlier beat may be of records that this node has never had.
+                        if beat.log_index >= known.loaded.max(1) {
+                            known.digest.expect_passed(&known.record.name, beat);
+                        }
                     }
                     Outcome::local(LocalReply::Done)
                 }
@@ -483,16 +494,23 @@ impl<'e> Group<'_, 'e> {
         }
         self.unqueued.remove(&(volume, segment));
         let freed = [&local::encode_freed(position)[..], &bytes.to_be_bytes()].concat();
+        self.put_deletion(volume, segment, at, &freed);
+        if let Some(known) = self.memory.volumes.get_mut(&volume) {
+            known.waiting += 1;
+        }
+        Ok(())
+    }
+
+    /// Writes the records of an entry of the deletion queue.
+    fn put_deletion(&mut self, volume: VolumeId, segment: SegmentId, at: UnixNanos, freed: &[u8]) {
         let key = local::deletion(volume, at, segment);
-        self.put_local(&key, &freed);
+        self.put_local(&key, freed);
         self.put_local(&local::deletion_of(volume, segment), &at.0.to_be_bytes());
         self.freed.insert((volume, segment), at);
         if let Some(known) = self.memory.volumes.get_mut(&volume) {
-            known.waiting += 1;
             known.queue_start.queued(&key);
         }
         self.queues_changed.insert(volume);
-        Ok(())
     }
 
     /// Since when a segment is in the deletion queue.
@@ -522,6 +540,7 @@ impl<'e> Group<'_, 'e> {
             Some(Op::VolumeUpdate(update)) => self.volume_update(update),
             Some(Op::VolumeFence(fence)) => self.volume_fence(fence),
             Some(Op::DiscardSilence(volume)) => self.discard_silence(VolumeId(*volume)),
+            Some(Op::RecordClock(clock)) => self.record_clock(time, *clock),
             Some(Op::VolumeDestroy(destroy)) => self.volume_destroy(destroy),
             Some(Op::DeletionsDone(done)) => self.deletions_done(done),
             Some(Op::MirrorLoadBegin(begin)) => self.load_begin(begin),

@@ -7,6 +7,7 @@
 //! | `cluster` | cluster id, u32 |
 //! | `next-volume` | id of the next volume, u32 |
 //! | `level` | the highest level of the items applied, u32; nothing: 0 |
+//! | `retention-clock` | RetentionClock: the last record of the cluster's retention clock |
 //! | `sealed` | with which keys the records `X`, `V`, `I`, `R` and `B` are sealed; nothing: with none |
 //! | `A` name | nothing: a mirror of this name was destroyed here, and is not loaded before somebody asks for it |
 //! | `X` kind, 0 (1), name | AdminObject: what an operator has made |
@@ -48,6 +49,8 @@ pub const CLUSTER: &[u8] = b"cluster";
 pub const NEXT_VOLUME: &[u8] = b"next-volume";
 /// What a build must know to go on from here.
 pub const LEVEL: &[u8] = b"level";
+/// The retention clock.
+pub(super) const CLOCK: &[u8] = b"retention-clock";
 /// The last entry whose changes are in the segment index.
 pub(super) const INDEXED: &[u8] = b"segment-index";
 

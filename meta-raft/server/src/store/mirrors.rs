@@ -110,6 +110,7 @@ impl State {
             volume: volume.0,
             position: Some(digest.position.into()),
             digest: digest.total().to_le_bytes().to_vec().into(),
+            log_index: applied.index,
         };
         Some((place, beat))
     }

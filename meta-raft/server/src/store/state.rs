@@ -36,6 +36,7 @@ use super::pins::Pins;
 use super::seal::Seal;
 use super::view::{LiveView, SnapshotView};
 use super::{OpenError, all_closed, bounded, io_error, torn, tuning};
+use crate::clock::ClusterClock;
 use crate::config::CacheSizes;
 use crate::levels;
 use crate::raft::types::{LogId, StoredMembership};
@@ -156,6 +157,8 @@ pub(super) struct Memory {
     pub away: BTreeSet<String>,
     pub objects: Objects,
     pub dirty: BTreeMap<VolumeId, Dirty>,
+    /// The last record of the retention clock.
+    pub clock: Option<v1::RetentionClock>,
 }
 
 impl Memory {
@@ -251,6 +254,7 @@ struct Inner {
     objects: watch::Sender<Arc<Objects>>,
     /// Positions that are held; locked before `memory`, if both are.
     pins: Mutex<Pins>,
+    clock: ClusterClock,
 }
 
 /// The state of one node; cheap to clone.
@@ -352,6 +356,8 @@ impl State {
         let lacking = memory.lacks_any();
         let fenced = memory.fenced();
         let objects = watch::Sender::new(Arc::new(memory.objects.clone()));
+        let clock = ClusterClock::default();
+        clock.set(memory.clock);
         let state = Self {
             inner: Arc::new(Inner {
                 directory,
@@ -367,6 +373,7 @@ impl State {
                 fenced: Arc::new(ArcSwap::from_pointee(fenced)),
                 objects,
                 pins: Mutex::default(),
+                clock,
             }),
         };
         state.load_shown();
@@ -376,6 +383,10 @@ impl State {
     /// Completes when all clones, views and pins are gone, and their databases are closed.
     pub(crate) fn closed(&self) -> impl Future<Output = ()> + use<> {
         all_closed(self.inner.databases.clone())
+    }
+
+    pub(crate) fn clock(&self) -> &ClusterClock {
+        &self.inner.clock
     }
 
     pub(super) fn seal(&self) -> &Seal {
@@ -531,8 +542,10 @@ impl State {
 
     /// A beat for a volume: its position and the sum of its sums as this node has them.
     pub fn beat(&self, volume: VolumeId) -> Option<v1::Beat> {
-        let digest = &self.lock_volume(volume)?.digest;
+        let memory = self.memory();
+        let digest = &memory.volumes.get(&volume)?.digest;
         Some(v1::Beat {
+            log_index: memory.applied.map_or(0, |applied| applied.index),
             volume: volume.0,
             position: Some(digest.position.into()),
             digest: digest.total().to_le_bytes().to_vec().into(),
@@ -592,7 +605,8 @@ impl State {
         let mut segments = Vec::new();
         for item in generation.local_range(due).take(segments_max) {
             let (key, value) = item.map_err(io_error)?;
-            // In the order of positions, too: a volume's time never goes back.
+            // The queue is in the order of positions too. Where a wrong clock has disturbed that
+            // order, this only delays the rest.
             if horizon.is_some_and(|horizon| local::decode_freed(&value) > horizon) {
                 break;
             }
@@ -774,6 +788,7 @@ impl State {
             self.set_lacking(memory.lacks_any());
             self.set_fenced(&memory);
             self.set_objects(&memory);
+            self.clock().set(memory.clock);
             *live = memory;
             self.inner.flushed.store(flushed, Ordering::Release);
             self.inner.live.swap(Arc::new(generation))
@@ -861,7 +876,12 @@ fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
     }
     halves::empty_unused(generation, &volumes)?;
     super::segment_index::discard_if_stale(generation)?;
+    // Release 0.4.0 recorded a clock for each backup.
+    let of_backups = volumes.values().filter_map(|known| known.backup.clock);
+    let clock = generation.local_message(local::CLOCK, "the retention clock")?;
+    let clock = clock.or(of_backups.max_by_key(|it| it.time));
     Ok(Memory {
+        clock,
         objects: made,
         dirty,
         applied,

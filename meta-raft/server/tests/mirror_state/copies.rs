@@ -1,6 +1,7 @@
 //! What a mirror says of its own bucket, held against sets of objects: whatever is written, copied, lost, given up or found bad,
 //! nothing is missing at the position that it calls complete.
 
+mod clock;
 mod kept;
 
 use std::collections::BTreeSet;

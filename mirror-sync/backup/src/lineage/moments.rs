@@ -6,6 +6,7 @@ use super::Lineage;
 use crate::catalog::Contents;
 use crate::error::{Error, Result, show_time};
 use crate::index::Point;
+use crate::timeline::Timeline;
 
 /// The part of a backup that one bucket has.
 #[derive(Clone, Debug)]
@@ -13,6 +14,7 @@ pub struct Holding {
     pub(super) uuid: Option<String>,
     /// The first and last moments of its periods.
     pub(super) periods: Vec<(Point, Point)>,
+    pub(super) timeline: Timeline,
 }
 
 impl Holding {
@@ -21,7 +23,11 @@ impl Holding {
     pub fn new(uuid: Option<String>, contents: &Contents) -> Self {
         let windows = contents.windows().into_iter().map(|it| (it.first, it.last));
         let periods = windows.chain(contents.promised()).collect();
-        Self { uuid, periods }
+        Self {
+            uuid,
+            periods,
+            timeline: Timeline::of(contents),
+        }
     }
 }
 
@@ -30,6 +36,8 @@ struct Period {
     holding: usize,
     first: Point,
     last: Point,
+    /// A wrong clock has stamped `first`, which may therefore have been at any earlier time.
+    may_begin_earlier: bool,
 }
 
 impl Lineage {
@@ -44,8 +52,9 @@ impl Lineage {
         let periods = holdings.iter().enumerate().flat_map(|(holding, it)| {
             (it.periods.iter()).map(move |&(first, last)| Period {
                 holding,
-                first,
-                last,
+                first: it.timeline.corrected(first),
+                last: it.timeline.corrected(last),
+                may_begin_earlier: it.timeline.corrected(first) != first,
             })
         });
         let (begun, later): (Vec<_>, Vec<_>) = periods.partition(|it| it.first.time <= time);
@@ -81,7 +90,8 @@ impl Lineage {
             },
             (next, None) => next.is_none_or(follows),
         };
-        if ruling.is_none() && was_idle {
+        let is_uncertain = |it: &Period| Some(it.first) == next && it.may_begin_earlier;
+        if ruling.is_none() && was_idle && !later.iter().any(is_uncertain) {
             return found;
         }
         let before = show_time(period.last.time);

@@ -107,6 +107,7 @@ fn dropped_commits_are_counted_from_the_fork() {
 
 fn holding(uuid: &str, periods: &[(Point, Point)]) -> Holding {
     Holding {
+        timeline: Default::default(),
         uuid: Some(uuid.into()),
         periods: periods.to_vec(),
     }

@@ -46,7 +46,7 @@ pub(super) fn is_due(writer: &Writer<'_>, retention: i64) -> bool {
     let (bytes, log_bytes) = index.growth(newest.position);
     let operations = writer.operations.load(Ordering::Relaxed);
     // Files expire only up to a checkpoint, so the bucket holds at most one and a half periods.
-    let is_old = operations > 0 && now() - newest.time > retention / 2;
+    let is_old = operations > 0 && (now() - newest.time).abs() > retention / 2;
     is_old
         || log_bytes > bytes.max(LOG_BYTES_MIN)
         || operations > (bytes / BYTES_PER_OPERATION).max(OPERATIONS_MIN)

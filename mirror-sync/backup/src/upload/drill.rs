@@ -63,7 +63,8 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
         let interval = Duration::from_secs(settings.unwrap_or_default().verify_seconds);
         let oldest = writer.index().checkpoints().next().map(|it| it.time);
         let since = last.map_or(started.min(oldest.unwrap_or(started)), |it| it.time);
-        let waited = Duration::from_nanos((now() - since.max(completed)).max(0).unsigned_abs());
+        // A time in the future is from a wrong clock.
+        let waited = Duration::from_nanos(now().abs_diff(since).min(now().abs_diff(completed)));
         if interval.is_zero() || waited < interval || !writer.has_base() {
             continue;
         }

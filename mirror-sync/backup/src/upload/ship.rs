@@ -9,8 +9,8 @@ use meta_leader::clock::now;
 use meta_server::backup::{Batch, Cursor};
 use tokio::time::Instant;
 
-use super::pause_or_request;
 use super::writer::{Activity, Writer};
+use super::{catalog, pause_or_request};
 use crate::codec::encode_piece;
 use crate::error::{Error, Result};
 use crate::index::{Name, Point};
@@ -41,10 +41,16 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
             return std::future::pending().await;
         }
         if !is_empty {
-            time = batch
-                .entries
-                .iter()
-                .fold(time, |it, entry| it.max(entry.time));
+            for entry in &batch.entries {
+                let Some(command) = &entry.command else {
+                    continue;
+                };
+                time = command.time_after(time, entry.time);
+                if command.corrects_clock() {
+                    // Readers need the catalog to find the times that follow.
+                    catalog::publish(writer).await?;
+                }
+            }
             let position = cursor.position();
             let last = Point { position, time };
             upload(writer, Name::Log { after, last }, batch).await?;

@@ -23,9 +23,6 @@ use crate::index::{Index, Name, Point};
 const STEPS: u32 = 16;
 const STEP: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
-/// How often the leader looks whether it is time to record the retention clock.
-const RECORD_TICK: Duration = Duration::from_secs(15);
-
 /// The largest merged file.
 const MERGED_BYTES: u64 = 4 << 20;
 
@@ -76,38 +73,6 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
             }
         }
         drop(tokio::time::timeout(LOOK_EVERY, writer.needs_upkeep.notified()).await);
-    }
-}
-
-/// The longest time between two records of the retention clock.
-pub(super) fn record_interval(retention_seconds: u64) -> Duration {
-    step(Duration::from_secs(retention_seconds)) + RECORD_TICK
-}
-
-/// Lets the time for which a quiet volume's data has been retained outlast this leader.
-pub(super) async fn record_clock(writer: &Writer<'_>) -> Infallible {
-    let (source, mut recorded) = (&writer.term.source, None::<Instant>);
-    loop {
-        let settings = writer.retention().ok().and_then(|it| it.backup);
-        let retention = settings.map(|it| Duration::from_secs(it.retention_seconds));
-        let is_due = |it: &Duration| recorded.is_none_or(|at| at.elapsed() >= step(*it));
-        let clock = retention.filter(is_due).and_then(|retention| {
-            let mut clock = writer.progress.clock.lock();
-            Some(
-                clock
-                    .as_mut()?
-                    .record(now(), std::time::Instant::now(), retention),
-            )
-        });
-        if let Some(clock) = clock {
-            match source.record_clock(writer.job.volume, clock).await {
-                Ok(()) => recorded = Some(Instant::now()),
-                Err(error) => {
-                    tracing::debug!(volume = writer.job.name, %error, "cannot record the retention clock");
-                }
-            }
-        }
-        tokio::time::sleep(RECORD_TICK).await;
     }
 }
 
@@ -162,22 +127,16 @@ async fn prune(writer: &Writer<'_>, index: &Index) -> Result<bool> {
     Ok(true)
 }
 
-/// Moments before this time have expired.
-fn expiry(writer: &Writer<'_>, retention: Duration) -> i64 {
-    let mut clock = writer.progress.clock.lock();
-    let steady = clock
-        .as_mut()
-        .map(|it| it.read(now(), std::time::Instant::now(), retention));
-    steady.unwrap_or_default().saturating_sub(nanos(retention))
-}
-
 /// Moves the horizon although the catalog cannot be written. Its files stay, because it names them.
 pub(super) async fn release_unannounced(writer: &Writer<'_>) -> Result {
     let (index, retention) = (writer.index(), writer.retention()?);
     let Some((settings, recorded)) = retention.backup.zip(retention.horizon) else {
         return Ok(());
     };
-    let expiry = expiry(writer, Duration::from_secs(settings.retention_seconds));
+    let expiry = writer
+        .term
+        .source
+        .expiry(Duration::from_secs(settings.retention_seconds));
     let Some(to) = index
         .horizon_at(expiry)
         .filter(|to| to.position > recorded.at())
@@ -213,7 +172,10 @@ async fn advance(writer: &Writer<'_>, index: &Index) -> Result {
     let Some((settings, recorded)) = retention.backup.as_ref().zip(recorded) else {
         return Ok(());
     };
-    let time = expiry(writer, Duration::from_secs(settings.retention_seconds));
+    let time = writer
+        .term
+        .source
+        .expiry(Duration::from_secs(settings.retention_seconds));
     let to = index
         .horizon_at(time)
         .unwrap_or_default()

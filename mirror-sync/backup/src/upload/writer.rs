@@ -13,7 +13,6 @@ use meta_server::backup::{Cursor, CursorError, Source};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::steady::SteadyClock;
 use super::{Job, Term, catalog, drill, revocations, ship, upkeep};
 use crate::archive::Archive;
 use crate::catalog::Contents;
@@ -35,10 +34,11 @@ pub(super) struct Progress {
     epoch: Epoch,
     name: String,
     state: Mutex<(v1::BackupProgress, BTreeMap<Activity, String>)>,
-    /// It is set when the backup is first listed.
-    pub(super) clock: Mutex<Option<SteadyClock>>,
     /// Whether the log already says that the bucket rejects deletions.
     has_warned: AtomicBool,
+    /// Whether the retention clock was set to the end of an inherited backup. Doing that in every
+    /// attempt would hold the clock there while the bucket is full.
+    has_doubted: AtomicBool,
 }
 
 impl Progress {
@@ -49,8 +49,8 @@ impl Progress {
             epoch: job.epoch,
             name: job.name.clone(),
             state: Mutex::default(),
-            clock: Mutex::default(),
             has_warned: AtomicBool::new(false),
+            has_doubted: AtomicBool::new(false),
         };
         progress.update(|it| it.started = now());
         progress
@@ -148,21 +148,15 @@ impl<'a> Writer<'a> {
         term.revoked.lock().inherit(revoked);
         term.expect_current(job, &archive, &index).await?;
         let version = index.catalogs().next_back().unwrap_or_default();
-        // This leader's own clock may be the wrong one.
-        let at = std::time::Instant::now();
-        let clock = match term.source.node().state.backup(job.volume).clock {
-            Some(recorded) => {
-                let settings = term
-                    .source
-                    .retention(job.volume)
-                    .map_err(Error::local)?
-                    .backup;
-                let retention = settings.unwrap_or_default().retention_seconds;
-                SteadyClock::resume(recorded, upkeep::record_interval(retention), now(), at)
-            }
-            None => SteadyClock::new(index.newest().map_or_else(now, |it| it.time), at),
-        };
-        progress.clock.lock().get_or_insert(clock);
+        // A new cluster may have had a wrong clock from its start, and an outage must not use up the
+        // retention period.
+        if let Some(inherited) = index.newest().filter(|it| it.position.epoch < job.epoch)
+            && !progress.has_doubted.load(Ordering::Relaxed)
+        {
+            let doubted = term.source.doubt_time_since(inherited.time);
+            doubted.await.map_err(Error::local)?;
+            progress.has_doubted.store(true, Ordering::Relaxed);
+        }
         let writer = Self {
             term,
             job,
@@ -202,7 +196,6 @@ impl<'a> Writer<'a> {
             failed = catalog::run(self) => failed,
             failed = catalog::watch_for_twin(self) => failed,
             never = upkeep::run(self) => match never {},
-            never = upkeep::record_clock(self) => match never {},
             never = drill::run(self) => match never {},
         }
     }
@@ -356,8 +349,8 @@ impl<'a> Writer<'a> {
         let last = windows.last().map(|window| window.last);
         self.progress.update(|progress| {
             progress.recovery_point = match last {
-                // After a jump of some leader's clock, the volume's time can lie in the future.
-                Some(last) if last.position == shipped && until != 0 => until.min(now()),
+                // A time in the future is from a clock that was wrong.
+                Some(last) if last.position == shipped && (1..=now()).contains(&until) => until,
                 other => other.map_or(0, |last| last.time.min(now())),
             };
             progress.uploaded = last.map(|last| last.position.into());

@@ -28,7 +28,10 @@ impl State {
     /// The time of a change that is answered now: not before any time that a program here has seen.
     fn stamp(&mut self, now: i64, others: &[u64]) -> i64 {
         let seen = others.iter().filter_map(|ino| self.known(*ino));
-        self.time = seen.fold(now.max(self.time), |time, attr| time.max(attr.ctime));
+        // A much later time is from a clock that has been corrected since.
+        let latest = now.saturating_add(heliofs_proto::limits::TIME_AHEAD_MAX);
+        let times = seen.map(|attr| attr.ctime).chain([self.time]);
+        self.time = times.filter(|time| *time <= latest).fold(now, i64::max);
         self.time
     }
 

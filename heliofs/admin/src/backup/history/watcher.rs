@@ -212,6 +212,7 @@ impl Observer for Watcher {
             mount_point: None,
             restore_at: before.map(|_| began - 1),
             session: command.session,
+            position: entry.position.map(Into::into).unwrap_or_default(),
         });
         Ok(())
     }

@@ -18,7 +18,12 @@ pub(crate) fn merge(recorded: Retention, catalog: Retention, recipient: &str) ->
     }
     // What either has released may be deleted already.
     let horizons = catalog.horizon.into_iter().chain(recorded.horizon);
+    let mut clock_corrections = [catalog.clock_corrections, recorded.clock_corrections].concat();
+    clock_corrections.sort_by_key(Moment::at);
+    clock_corrections.dedup();
     Retention {
+        clock_corrections,
+        clock_set_back: catalog.clock_set_back.max(recorded.clock_set_back),
         backup,
         horizon: horizons.max_by_key(Moment::at),
         marks: catalog.marks,

@@ -543,6 +543,7 @@ fn an_inherited_survey_frees_its_closed_orphans_although_another_session_is_abse
     });
     let (dead, now) = (log.sessions[0], Instant::now());
     let survey = Some(v1::OrphanSurvey {
+        clock_set_back: 0,
         before,
         absent: vec![dead],
         open: vec![open],
@@ -560,6 +561,35 @@ fn an_inherited_survey_frees_its_closed_orphans_although_another_session_is_abse
     assert!(reaped().is_empty());
     let _ = volume.soft().end_session(dead, now);
     assert_eq!(reaped(), [closed]);
+}
+
+#[test]
+fn a_survey_from_before_a_correction_of_the_clock_frees_no_later_orphan() {
+    let mut log = Log::new(meta_core::claims::CORE_LEVEL);
+    let (dead, now) = (log.sessions[0], Instant::now());
+    log.time = 1000;
+    let survey = v1::OrphanSurvey {
+        before: log.time,
+        absent: vec![dead],
+        ..Default::default()
+    };
+    log.run(Op::Yielded(v1::Yield {
+        survey: Some(survey.clone()),
+        ..Default::default()
+    }));
+    log.time = 100;
+    let change = Some(v1::retain::Change::CorrectClock(true));
+    log.run(Op::Retain(v1::Retain { change }));
+    log.make(1, "open", FileKind::File);
+    log.run(Op::Unlink(v1::Unlink {
+        parent: 1,
+        name: "open".into(),
+        directory: false,
+    }));
+    let (hub, volume) = log.lead();
+    let _ = volume.soft().end_session(dead, now);
+    assert!(crate::drivers::survey::sweep(&hub, &volume, &survey).unwrap());
+    assert!(volume.soft().begin_reaps(9, now).is_empty());
 }
 
 #[test]

@@ -58,6 +58,7 @@ impl Group<'_, '_> {
             volume: volume.0,
             position: rejoin.at,
             digest: rejoin.digest.clone(),
+            ..v1::Beat::default()
         };
         known.digest.compare(&known.record.name, &beat);
         known.slots.retain(|name, _| !over.contains(name));
