@@ -76,6 +76,10 @@ def _on_machine(model: Model, name: str) -> Iterator[str]:
     yield f"save-disk {name} alone"
     if name == model.running_owner and site.region.size == 1:
         yield f"save-disk {name} member"
+    if name == model.running_owner and site.region.size == 3 and not site.degraded:
+        yield from _variants((f"save-disk {name} staggered",), "elected")
+    if name == model.running_owner or (site.up and site.disk.role is Role.MIRROR):
+        yield from (f"clock {name} ahead", f"clock {name} behind")
     if site.saved:
         yield f"roll-disk-back {name}"
 
@@ -90,6 +94,7 @@ def _on_nodes(model: Model, name: str) -> Iterator[str]:
         return
     for role in ("leader", "follower"):
         yield from (f"stop-node {name} {role}", f"save-node {name} {role}")
+    yield from (f"lead {name} {slot}" for slot in (1, 2, 3))
     if site.has_node_image:
         yield f"restore-node {name}"
 

@@ -53,6 +53,8 @@ class Visit:
 
     tree: Tree | None
     writable: bool = False
+    # Whether the file that it has acknowledged has the present time.
+    timely: bool = True
     healthy: bool = False
     fenced: bool = False
     accepted_tokens: frozenset[str] = frozenset()

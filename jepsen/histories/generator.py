@@ -27,6 +27,7 @@ WEIGHTS = {
     "boot-node": 5,
     "save-node": 3,
     "restore-node": 8,
+    "lead": 0.5,
     "attach": 2,
     "detach": 0.5,
     "recover": 15,
@@ -39,7 +40,7 @@ WEIGHTS = {
     "heal": 0.6,
 }
 # The odds of a step with this argument against the same step without it.
-ODDS = {"three": 0.4, "no-backup": 0.4, "mutual": 0.3, "slow": 0.7, "former": 5, "sure": 2}
+ODDS = {"three": 0.4, "no-backup": 0.4, "mutual": 0.3, "slow": 0.7, "former": 5, "sure": 2, "staggered": 2}
 # The factor for the steps that lead to the next state of a deployment's life.
 URGE = 5
 BEGINS_WITH_MIRROR = 0.9
@@ -77,6 +78,8 @@ class Generator:
             if steps and not can_heal(model):
                 yield self._draw(model, steps)
         yield from _of_kinds(model, "heal")
+        # A node shows its files only while it leads.
+        yield from _of_kinds(model, "lead")
         steps = [it for it in possible(model) if _destroys_volume(model, it)]
         if steps and self._random.random() < ENDS_WITH_DESTROY:
             yield self._draw(model, steps)
@@ -107,6 +110,10 @@ def _urge(model: Model, step: Step) -> float:
             is_due = not model.takeovers
         case "stop" | "wipe":
             is_due = not model.takeovers and bool(standbys) and step.subject == model.owner
+        case "save-disk":
+            is_due = "staggered" in step.arguments and not model.sites[step.subject].saved
+        case "roll-disk-back":
+            is_due = model.sites[step.subject].saved_staggered and not model.forked
         case _:
             is_due = False
     return URGE if is_due else 1

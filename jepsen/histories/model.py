@@ -62,6 +62,8 @@ class Site:
     saved_backup: str | None = None
     # The saved disk is from a cluster of two nodes, so it needs `raft recover`.
     saved_as_member: bool = False
+    # Each node's disk was saved at another moment, so one of them may have to be replaced.
+    saved_staggered: bool = False
     # It was succeeded while neither its bucket nor a fence store could record that.
     uninformed: bool = False
     region: Region = field(default_factory=Region)
@@ -279,7 +281,7 @@ class Model:
     def _change_machine(self, step: Step, outcome: Outcome) -> None:
         name, site = step.subject, self.sites[step.subject]
         site.region.size = site.region.size or (3 if "three" in step.arguments else 1)
-        if step.kind in ("stop", "restart", "boot-node", "save-disk", "roll-disk-back"):
+        if step.kind in ("stop", "restart", "boot-node", "save-disk", "roll-disk-back", "clock"):
             site.degraded = False
         match step.kind:
             case "stop":
@@ -306,6 +308,7 @@ class Model:
             case "save-disk":
                 site.saved, site.saved_as_member = deepcopy(site.disk), "member" in step.arguments
                 site.saved_backup = self.backup_bucket
+                site.saved_staggered = "staggered" in step.arguments
             case "roll-disk-back":
                 assert site.saved
                 site.up, site.disk, site.has_node_image = True, deepcopy(site.saved), False

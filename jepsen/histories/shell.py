@@ -107,8 +107,16 @@ def _on_site(model: Model, step: Step) -> list[str]:
             return [*stop, f"start {' '.join(step.arguments)}"]
         case "stop-node" | "boot-node" | "save-node" | "restore-node":
             return [str(step).replace("-", "_")]
+        case "lead":
+            return [f"await 60 lead {' '.join(step.arguments)}"]
+        case "clock":
+            days = 30 if "ahead" in step.arguments else -30
+            write = [f"await 60 writable {name}"] if name == model.owner else []
+            return [*stop, f"start_with_clock {name} {days}", *write, f"correct_clock {name}"]
         case "wipe":
             return wipe
+        case "save-disk" if "staggered" in step.arguments:
+            return [f"stagger {name} {model.number} {' '.join(step.arguments[2:])}"]
         case "save-disk":
             lines = [
                 *stop,
@@ -126,6 +134,8 @@ def _on_site(model: Model, step: Step) -> list[str]:
             lines = [*stop, f"rm -r {name} && cp -a {name}.saved {name}"]
             if model.sites[name].saved_as_member:
                 lines.append(f"try raft_recover {name}")
+            if model.sites[name].saved_staggered:
+                return [*lines, f"start_staggered {name}"]
             return lines + start
         case "recover" | "recover-in-place" | "drill":
             flags = {"recover": sure, "recover-in-place": " --in-place", "drill": " --drill"}[

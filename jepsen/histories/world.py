@@ -127,7 +127,8 @@ class World:
 
     def _use(self, command: str) -> Visit:
         output = self._record(command).output
-        return Visit(parse_tree(output), writable="writable" in output.splitlines())
+        lines = output.splitlines()
+        return Visit(parse_tree(output), writable="writable" in lines, timely="mistimed" not in lines)
 
     def _with_backup(self, model: Model, seen: Observation) -> Observation:
         writers = [name for name in seen.writers if model.owner in (name, None)]

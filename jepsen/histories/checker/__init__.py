@@ -15,6 +15,7 @@ RULES = (
     "hints",
     "adoption",
     "clients",
+    "times",
     "marks",
     "tokens",
     "fence",

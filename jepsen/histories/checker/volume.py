@@ -25,6 +25,7 @@ def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> Iter
     yield from _files(model, outcome, seen)
     yield from _bytes(model, seen)
     yield from _clients(model, seen)
+    yield from _times(seen)
     yield from _moments(model, seen)
     yield from _tokens(model, step, outcome, seen)
     yield from _announcements(model, step, outcome, seen)
@@ -93,6 +94,14 @@ def _clients(model: Model, seen: Observation) -> Iterator[Violation]:
         elif not client.writable:
             message = f"the mount of {name} rejects writes, although it names the owner {owner}"
             yield Violation("clients", message, f"prints writable {command}", PATIENCE)
+
+
+def _times(seen: Observation) -> Iterator[Violation]:
+    """Every clock is right again at the end of its step."""
+    for name, visit in seen.visits.items():
+        if not visit.timely:
+            message = f"a new file at {name} does not have the present time"
+            yield Violation("times", message, f"! prints mistimed visit {name}", LINEAGE_DELAY)
 
 
 def _moments(model: Model, seen: Observation) -> Iterator[Violation]:

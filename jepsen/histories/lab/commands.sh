@@ -48,7 +48,7 @@ when_free() {
 
 ## Servers
 
-# SITE ID
+# SITE SLOT
 address() {
     local first=${!1%%,*}
     echo "127.0.0.1:$((${first##*:} + 10 * ($2 - 1)))"
@@ -58,14 +58,18 @@ address() {
 three_nodes() { export "$1=${!1},$(address "$1" 2),$(address "$1" 3)"; }
 ids() { if [[ ${!1} == *,* ]]; then echo 1 2 3; else echo 1; fi; }
 
-# SITE ID [bare]: starts one node. `bare` omits the site's --mirror-of flags.
+# SITE SLOT: a node's ID is its slot, or ends with it once the node was replaced.
+id_of() { cat "$1/$2.id" 2>/dev/null || echo "$2"; }
+
+# SITE SLOT [bare]: starts one node. `bare` omits the site's --mirror-of flags.
 launch() {
-    local flags=()
+    local flags=() id
+    id=$(id_of "$1" "$2")
     [[ ${3-} == bare ]] || read -ra flags <"$1/flags"
-    (($2 > 1)) || flags+=(--init)
+    ((id > 1)) || flags+=(--init)
     # A busy machine must not cause elections, which would leave the outcome of commands unknown.
     [[ ${!1} != *,* ]] || flags+=(--heartbeat 300ms --election-min 1500ms --election-max 2s)
-    "$HELIOFS" meta --id "$2" --data-dir "$PWD/$1/$2" --listen "$(address "$1" "$2")" --session-timeout 10s "${flags[@]}" >>"$1$2.log" 2>&1 &
+    LD_PRELOAD=${preload-} HELIOFS_CLOCK=$PWD/$1.clock "$HELIOFS" meta --id "$id" --data-dir "$PWD/$1/$2" --listen "$(address "$1" "$2")" --session-timeout 10s "${flags[@]}" >>"$1$2.log" 2>&1 &
     nodes[$1$2]=$!
 }
 
@@ -111,8 +115,8 @@ add_source() {
     stop "$1" && start "$1"
 }
 
-# SITE ROLE: prints the ID of the leader or of a follower.
-node_with_role() { heliofs raft status "${!1}" 2>/dev/null | awk -v role="$2" '$3 == role && !found { found = 1; print $1 } END { exit !found }'; }
+# SITE ROLE: prints the slot of the leader or of a follower.
+node_with_role() { heliofs raft status "${!1}" 2>/dev/null | awk -v role="$2" '$3 == role && !found { found = 1; print $1 % 10 } END { exit !found }'; }
 
 # SITE ROLE
 stop_node() {
@@ -132,8 +136,10 @@ save_node() {
     id=$(await 60 node_with_role "$1" "$2") || return
     imaged[$1]=$id
     rm -rf "$1.image"
-    kill -STOP "${nodes[$1$id]}" && await 60 is_frozen "${nodes[$1$id]}" && cp -a "$1/$id" "$1.image" && kill -CONT "${nodes[$1$id]}"
+    copy_running "$1" "$id" "$1.image"
 }
+# SITE SLOT COPY
+copy_running() { kill -STOP "${nodes[$1$2]}" && await 60 is_frozen "${nodes[$1$2]}" && cp -a "$1/$2" "$3" && kill -CONT "${nodes[$1$2]}"; }
 is_frozen() { ! grep -h '^State:' "/proc/$1/task/"*/status | grep -qv stopped; }
 
 restore_node() {
@@ -141,6 +147,54 @@ restore_node() {
     end "${nodes[$1$id]}"
     rm -r "${1:?}/$id" && cp -a "$1.image" "$1/$id" && launch "$1" "$id"
 }
+
+lead() { heliofs raft transfer "${!1}" "$(id_of "$1" "$2")"; }
+
+# SITE NUMBER [elected]: copies the three disks, with commits in between. NUMBER decides their
+# order. With `elected`, an election precedes the last copy.
+stagger() {
+    local turn slot
+    rm -rf "$1.saved" && mkdir "$1.saved" && find "$1" -maxdepth 1 -type f -exec cp -a -t "$1.saved" {} + || return
+    for turn in 0 1 2; do
+        slot=$((($2 + turn) % 3 + 1))
+        if ((turn == 2)) && [[ ${3-} ]]; then stop "$1" && start "$1" || return; fi
+        await 60 writable "$1" && await 60 level "$1" && copy_running "$1" "$slot" "$1.saved/$slot" || return
+    done
+    echo "$slot" >"$1.saved/newest"
+}
+
+# SITE: starts the newest image last, and follows the advice of the nodes that stop.
+start_staggered() {
+    local slot newest
+    newest=$(<"$1/newest")
+    for slot in 1 2 3; do
+        : >>"$1$slot.log" && mv "$1$slot.log" "$1$slot.$SECONDS.log"
+        ((slot == newest)) || launch "$1" "$slot"
+    done
+    await 120 responds "$1" && launch "$1" "$newest" && await 120 agree_or_stop "$1" || return
+    ! grep -qs 'another history' "$1"[123].log || replace "$1" "$newest"
+}
+agree_or_stop() { grep -qs 'another history' "$1"[123].log || { level "$1" && heliofs raft digest "${!1}/vol"; }; }
+
+# SITE SLOT: gives a node a new ID and an empty disk, and restarts the others.
+replace() {
+    local slot former
+    former=$(id_of "$1" "$2")
+    stop "$1"
+    rm -r "${1:?}/$2" && echo $((former + 10)) >"$1/$2.id" || return
+    for slot in 1 2 3; do ((slot == $2)) || launch "$1" "$slot"; done
+    await 120 heliofs raft remove "${!1}" "$former" && launch "$1" "$2" &&
+        await 120 heliofs raft add "${!1}" $((former + 10)) "$(address "$1" "$2")"
+}
+
+# SITE DAYS: starts all nodes with clocks that are so far ahead.
+start_with_clock() {
+    local preload=$PWD/clock.so
+    [[ -f $preload ]] || cc -shared -fPIC -o "$preload" "$LAB/../../src/harness/clock.c" || return
+    python3 -c 'import sys; sys.stdout.buffer.write((int(sys.argv[1]) * 86400 * 10**9).to_bytes(8, sys.byteorder, signed=True))' "$2" >"$1.clock"
+    start "$1"
+}
+correct_clock() { dd if=/dev/zero of="$1.clock" bs=8 count=1 conv=notrunc status=none; }
 
 # SITE ID: gives the cluster a second voter for a while.
 add_node() {
@@ -253,8 +307,14 @@ change() {
 # DIRECTORY: prints `writable` if the mount acknowledges a committed write.
 probe() {
     probes=$((probes + 2))
-    limited "$1" store probe "$probes" && echo writable
+    limited "$1" store probe "$probes" && echo writable && limited "$1" check_time
 }
+check_time() {
+    local changed
+    changed=$(stat -c %Z "$MOUNT/probe") || return 0
+    (((changed - EPOCHSECONDS) / 3600 == 0)) || echo mistimed
+}
+export -f check_time
 use() {
     limited "$1" list
     probe "$1"
@@ -343,7 +403,7 @@ level() {
     goal=$(heliofs raft status "${!1}" 2>/dev/null | awk '$3 == "leader" { print $6 }')
     [[ $goal =~ ^[0-9]+$ ]] && await 3 have_applied "$1" "$goal"
 }
-have_applied() { heliofs raft status "${!1}" 2>/dev/null | awk -v goal="$2" '{ print } $1 ~ /^[123]$/ && $6 + 0 >= goal { count++ } END { exit count != 3 }'; }
+have_applied() { heliofs raft status "${!1}" 2>/dev/null | awk -v goal="$2" '{ print } $1 ~ /^[0-9]+$/ && $6 + 0 >= goal { count++ } END { exit count != 3 }'; }
 
 # Releases without the field `healthy` count as healthy unless they report a problem in another way.
 healthy() {

@@ -1,5 +1,6 @@
 """The generator, the shrinker and the text form of histories."""
 
+import re
 import unittest
 
 from .. import shell
@@ -31,7 +32,7 @@ class Search(unittest.TestCase):
 
     def test_every_kind_of_step_that_the_program_has_is_drawn(self):
         for in_place, missing in ((True, set()), (False, {"recover-in-place"})):
-            kinds = {step.kind for seed in range(50) for step in imagine(drawn(seed, 20), in_place)}
+            kinds = {step.kind for seed in range(150) for step in imagine(drawn(seed, 20), in_place)}
             self.assertEqual(set(GRAMMAR) - kinds, missing)
 
     def test_most_histories_have_a_mirror_fail_over_and_end_with_healing(self):
@@ -39,10 +40,19 @@ class Search(unittest.TestCase):
         kinds = [[step.kind for step in steps] for steps in histories]
         self.assertGreater(sum(it[1] == "mirror" for it in kinds), 80)
         self.assertGreater(sum("promote" in it or "force" in it for it in kinds), 80)
-        self.assertGreater(sum("heal" in it[-2:] for it in kinds), 90)
+        self.assertGreater(sum("heal" in [k for k in it if k != "lead"][-2:] for it in kinds), 90)
         for word in ("promote", "force", "rejoin", "retire", "roll-disk-back", *OPTIONS):
             having = [any(word in str(step).split() for step in steps) for steps in histories]
             self.assertGreater(sum(having), 15, word)
+
+    def test_clocks_step_both_ways_and_every_node_leads_after_unequal_images(self):
+        texts = [show(imagine(drawn(seed, 20))) for seed in range(100)]
+        for pattern in (
+            "clock . ahead",
+            "clock . behind",
+            r"save-disk (.) staggered.*roll-disk-back \1.*heal.*lead \1 1; lead \1 2; lead \1 3",
+        ):
+            self.assertGreater(sum(bool(re.search(pattern, it)) for it in texts), 5, pattern)
 
     def test_shrinking_keeps_only_what_the_failure_needs(self):
         def fails(steps):
