@@ -49,6 +49,14 @@ impl v1::Command {
     }
 }
 
+impl v1::ClockCorrection {
+    /// Its position.
+    #[doc(hidden)]
+    pub fn at(&self) -> Position {
+        self.position.map(Position::from).unwrap_or_default()
+    }
+}
+
 impl Retention {
     /// The latest time at which the command at `position` can have happened, if it is stamped with
     /// `time`. Unlike the stamps, these times never fall from one position to the next.

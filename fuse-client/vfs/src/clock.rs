@@ -5,11 +5,14 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use heliofs_proto::limits::TIME_AHEAD_MAX;
 use parking_lot::Mutex;
 
 /// Beyond this difference the server's clock is used.
 const SKEW_MAX: i64 = 100_000_000;
+
+/// A time that is this far ahead of the leader's is from a clock that has been corrected since. The
+/// margin covers the volume's own lead, and frames that arrive late.
+const AHEAD_MAX: i64 = 2 * heliofs_proto::limits::TIME_AHEAD_MAX;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -28,9 +31,6 @@ struct Seen {
     newest: i64,
     /// It was about at `time` then, and not only past it.
     exact: bool,
-    /// The server has stamped something for us. A much later time in a file is then from a clock
-    /// that has been corrected since.
-    is_confirmed: bool,
 }
 
 impl Seen {
@@ -63,33 +63,29 @@ fn nanos(duration: Duration) -> i64 {
 impl Clock {
     /// The server stamped something with `time` (its ctime, nanoseconds since 1970), however long ago.
     pub fn saw(&self, time: i64) {
-        self.learn(time, None);
+        self.learn(time, false);
     }
 
     /// The server stamped something with `time` less than `ago` ago.
     pub fn saw_now(&self, time: i64, ago: Duration) {
-        self.learn(time, Some(nanos(ago)));
+        self.learn(time, nanos(ago) < SKEW_MAX);
     }
 
-    fn learn(&self, time: i64, ago: Option<i64>) {
+    /// The leader's clock has reached `time`, and is not much further.
+    pub(crate) fn follow(&self, time: i64) {
+        let is_wrong =
+            |seen: &mut Seen| seen.reached(Instant::now()).saturating_sub(time) > AHEAD_MAX;
+        self.seen.lock().take_if(is_wrong);
+        self.learn(time, false);
+    }
+
+    fn learn(&self, time: i64, exact: bool) {
         let (now, local) = (Instant::now(), local_nanos());
-        let exact = ago.is_some_and(|ago| ago < SKEW_MAX);
         let mut seen = self.seen.lock();
-        if let Some(known) = *seen {
-            let ahead = time.saturating_sub(known.reached(now));
-            match ago {
-                // The server's time was set back.
-                Some(ago) if ahead.saturating_add(ago) < -TIME_AHEAD_MAX => *seen = None,
-                None if known.is_confirmed && ahead > TIME_AHEAD_MAX => return,
-                _ => {}
-            }
-        }
-        let is_confirmed = ago.is_some() || seen.is_some_and(|known| known.is_confirmed);
         let was_exact = seen.is_some_and(|known| known.is_exact(now, local));
         *seen = Some(match *seen {
             Some(known) if time <= known.reached(now) && (was_exact || !exact) => Seen {
                 newest: known.newest.max(time),
-                is_confirmed,
                 ..known
             },
             known => Seen {
@@ -98,7 +94,6 @@ impl Clock {
                 local,
                 newest: known.map_or(time, |known| known.newest.max(time)),
                 exact: exact || was_exact,
-                is_confirmed,
             },
         });
     }
@@ -140,14 +135,17 @@ mod tests {
     }
 
     #[test]
-    fn the_time_returns_with_the_servers_and_files_of_the_wrong_time_do_not_move_it() {
+    fn the_time_follows_the_leaders_in_both_directions_and_not_files_of_a_wrong_clock() {
         let clock = Clock::default();
+        clock.saw_now(local_nanos() - HOUR, Duration::ZERO);
         let wrong = local_nanos() + 720 * HOUR;
-        clock.saw_now(wrong, Duration::ZERO);
+        clock.follow(wrong);
         assert!(clock.now() >= wrong);
-        clock.saw_now(local_nanos(), Duration::from_secs(1));
-        clock.saw(wrong);
-        assert!(clock.now() < local_nanos() + HOUR);
+        for _ in 0..2 {
+            clock.follow(local_nanos());
+            assert!((clock.now() - local_nanos()).abs() < HOUR / 2);
+            clock.saw(wrong);
+        }
     }
 
     #[test]

@@ -83,6 +83,14 @@ impl Context {
         Session::clone(&self.session.load())
     }
 
+    /// The time of a change that is made now.
+    pub(crate) fn now(&self) -> i64 {
+        if let Some(time) = self.session.load().leader_time() {
+            self.clock.follow(time);
+        }
+        self.clock.now()
+    }
+
     /// Runs `task` in the background, until it ends or the mount does.
     pub(crate) fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task: BoxFuture<'static, ()> = Box::pin(task);

@@ -36,11 +36,12 @@ fn boot_with_clock(cluster: &mut Cluster, index: usize, seconds: i64) {
     cluster.leader();
 }
 
-/// Corrects the clock of a node that keeps running.
-fn correct_clock(cluster: &Cluster, index: usize) {
+/// Sets the clock of a node that keeps running.
+fn step_clock(cluster: &Cluster, index: usize, seconds: i64) {
     let offset = cluster.directory.join(format!("clock-{index}"));
     let file = fs::File::options().write(true).open(offset).unwrap();
-    file.write_all_at(&[0; 8], 0).unwrap();
+    file.write_all_at(&(seconds * 1_000_000_000).to_ne_bytes(), 0)
+        .unwrap();
 }
 
 fn one_node(format: &[&str]) -> (Cluster, Mount) {
@@ -115,7 +116,7 @@ fn file_times_and_restores_are_right_again_after_a_clock_was_ahead() {
     };
     restore(&cluster, during, "/unknown").failure(1, "a clock that was ahead");
 
-    correct_clock(&cluster, 0);
+    step_clock(&cluster, 0, 0);
     wait_for_days_ahead(&probe, 0);
     let after = write("after");
     write("last");
@@ -182,6 +183,47 @@ fn a_clock_that_has_jumped_back_counts_only_once_an_operator_accepts_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
+fn a_restore_rejects_a_time_that_a_slow_clock_has_repeated() {
+    let (mut cluster, mount) = one_node(&[BACKUP]);
+    boot_with_clock(&mut cluster, 0, 0);
+    fs::create_dir(mount.join("before")).unwrap();
+    let at = now();
+    fs::remove_dir(mount.join("before")).unwrap();
+    step_clock(&cluster, 0, -50);
+    let node = cluster.nodes[0].process.as_ref().unwrap();
+    node.wait_for_line("set the volume's time back");
+    step_clock(&cluster, 0, 0);
+    let at = format!("@{}.{:09}", at.as_secs(), at.subsec_nanos());
+    let restore = [
+        "restore",
+        &cluster.volume_url(VOLUME),
+        "/before",
+        "--at",
+        &at,
+    ];
+    cluster
+        .run(&["backup", "mark", &cluster.volume_url(VOLUME)])
+        .success();
+    cluster.run(&restore).failure(1, "stands for two moments");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_deferring_mount_shows_the_right_times_after_a_correction() {
+    let (mut cluster, _mount) = one_node(&[]);
+    boot_with_clock(&mut cluster, 0, MONTH);
+    let mount = cluster.mount_deferred(VOLUME);
+    fs::create_dir(mount.join("own")).unwrap();
+    wait_for_days_ahead(&mount.join("own/during"), 30);
+    step_clock(&cluster, 0, 0);
+    let mut names = (0..).map(|number| mount.join(format!("own/{number}")));
+    wait_for("right times", WITHIN, || {
+        (days_ahead_after_a_write(&names.next()?) == [0; 2]).then_some(())
+    });
+}
+
+#[test]
 fn status_reports_a_follower_whose_clock_differs() {
     let mut cluster = Cluster::start();
     assert_eq!(clock_problems(&cluster), [Value::Null; 0]);
@@ -195,7 +237,7 @@ fn status_reports_a_follower_whose_clock_differs() {
             .contains("different clocks"),
         "{problem}"
     );
-    correct_clock(&cluster, follower);
+    step_clock(&cluster, follower, 0);
     wait_for("no skew", WITHIN, || {
         clock_problems(&cluster).is_empty().then_some(())
     });

@@ -426,6 +426,14 @@ impl Session {
         self.shared().lease.valid()
     }
 
+    /// A time that the leader's clock has reached, in nanoseconds since 1970. Nodes of earlier
+    /// releases do not tell.
+    #[doc(hidden)]
+    pub fn leader_time(&self) -> Option<i64> {
+        let (time, at) = (*self.shared().leader_time.lock())?;
+        Some(time.saturating_add(at.elapsed().as_nanos() as i64))
+    }
+
     /// Whether namespace operations may be acknowledged before they commit. This ends with the
     /// session's lease, or earlier with the cluster's lease on the volume's fence marker.
     pub fn may_defer(&self) -> bool {

@@ -286,6 +286,7 @@ impl Confined {
             flush_requests: _,
             store: _,
             peers: _,
+            time: _,
         } = frame;
         for response in responses {
             self.show_response(response);

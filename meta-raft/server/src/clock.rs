@@ -57,6 +57,19 @@ fn believing(time: i64) -> RetentionClock {
     }
 }
 
+/// Continues from the last commit, unless a jump lies between the record and that commit. A cluster
+/// of an earlier release has only that commit to tell whether its clock has jumped.
+fn resumed(recorded: Option<RetentionClock>, newest: i64, system: i64) -> RetentionClock {
+    let Some(mut clock) = recorded else {
+        return believing(newest.min(system));
+    };
+    let since = newest.saturating_sub(clock.time + clock.ahead.max(0));
+    if (0..=STEP_MAX + nanos(RECORD_EVERY)).contains(&since) {
+        clock.time += since;
+    }
+    clock
+}
+
 /// Believes a jump forward once it has lasted for `period`. Until then, whatever is kept for that
 /// period expires as it would have without the jump.
 fn settled(clock: RetentionClock, period: Duration) -> RetentionClock {
@@ -87,6 +100,12 @@ impl ClusterClock {
         *self.recorded.lock() = recorded.map(|it| (it, Instant::now()));
     }
 
+    /// For a node that starts. `newest` is the latest time of any volume.
+    pub(crate) fn resume(&self, newest: UnixNanos) {
+        let recorded = self.recorded.lock().map(|it| it.0);
+        self.set(Some(resumed(recorded, newest.0, now())));
+    }
+
     fn read(&self) -> RetentionClock {
         let recorded = *self.recorded.lock();
         match recorded {
@@ -105,6 +124,13 @@ impl ClusterClock {
     /// How far the system time is behind, if the cluster does not believe it.
     pub(crate) fn behind(&self) -> Duration {
         Duration::from_nanos(self.read().ahead.min(0).unsigned_abs())
+    }
+
+    /// Whether `time` is certainly from a clock that was ahead. Otherwise the system time may be
+    /// the wrong one, and have gone back by too little to be doubted.
+    pub(crate) fn disproves(&self, time: UnixNanos) -> bool {
+        let clock = self.read();
+        clock.ahead == 0 && time.0.saturating_sub(clock.time) > 2 * STEP_MAX + nanos(RECORD_EVERY)
     }
 
     /// Whatever is kept for `period` has expired if it is from before this time.
@@ -199,6 +225,19 @@ mod tests {
             (900_010, 900_010),
         ];
         assert_eq!(times(100, &readings), [950, 960, 899_950, 900_010]);
+    }
+
+    #[test]
+    fn a_node_resumes_from_its_last_commit_unless_that_is_from_a_wrong_clock() {
+        let time = |recorded: Option<i64>, newest: i64, system: i64| {
+            let recorded = recorded.map(|it| believing(it * SECOND));
+            let clock = resumed(recorded, newest * SECOND, system * SECOND);
+            advanced(clock, Duration::ZERO, system * SECOND).time / SECOND
+        };
+        assert_eq!(time(Some(DAY), DAY + 20, 0), DAY + 20);
+        assert_eq!(time(Some(DAY), 30 * DAY, DAY + 40), DAY + 40);
+        assert_eq!(time(None, DAY, 30 * DAY), DAY);
+        assert_eq!(time(None, 30 * DAY, DAY), DAY);
     }
 
     #[test]

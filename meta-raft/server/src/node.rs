@@ -225,6 +225,14 @@ impl Node {
         .await
         .map_err(|error| StartError::Raft(error.to_string()))?;
 
+        // Raft has replayed the log by now.
+        let heads = state
+            .volumes()
+            .into_iter()
+            .filter_map(|it| state.head(it.id.into()));
+        if let Some(newest) = heads.map(|(_, time)| time).max() {
+            state.clock().resume(newest);
+        }
         let cancel = CancellationToken::new();
         let tasks = TaskTracker::new();
         let fences = Fences::new(state.fenced());

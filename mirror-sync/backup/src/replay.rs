@@ -84,7 +84,7 @@ impl Plan {
     fn of(contents: &Contents, newest: Option<Point>, at: &At) -> Result<Self> {
         let (mut windows, mut timeline) = (contents.windows(), Timeline::of(contents));
         if let At::Time(time) = at {
-            timeline = timeline.searching(*time, meta_leader::clock::now());
+            timeline = timeline.searching(*time, meta_leader::clock::now())?;
         }
         for window in &mut windows {
             window.first = timeline.corrected(window.first);

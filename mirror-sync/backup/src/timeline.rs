@@ -1,7 +1,7 @@
 //! The times of a backup's moments, with those of a wrong clock set right. This is pure.
 
 use heliofs_proto::ids::{Epoch, Position};
-use heliofs_proto::v1::{Moment, Retention};
+use heliofs_proto::v1::{ClockCorrection, Retention};
 
 use crate::catalog::Contents;
 use crate::error::{Error, Result, show_time};
@@ -21,16 +21,30 @@ impl Timeline {
 
     /// For a search for `wanted` at the time `now`. The clock may still be wrong, so this adds a
     /// correction after all commits.
-    pub(crate) fn searching(mut self, wanted: i64, now: i64) -> Self {
-        let position = Position {
+    ///
+    /// Errors: the volume has had that time twice, and either may have been right.
+    pub(crate) fn searching(mut self, wanted: i64, now: i64) -> Result<Self> {
+        let (corrections, time) = (&mut self.0.clock_corrections, now.saturating_add(SKEW_MAX));
+        // A former time that has still not come was the wrong one.
+        let mut uncertain = corrections.iter().filter(|it| it.repeats_until <= time);
+        if let Some(it) = uncertain.find(|it| (it.time..it.repeats_until).contains(&wanted)) {
+            return Err(Error::NotCovered(format!(
+                "the leader's clock went back from {} to {}, so that time stands for two moments: \
+                 name a mark, or a time outside that range",
+                show_time(it.repeats_until),
+                show_time(it.time),
+            )));
+        }
+        let end = Position {
             epoch: Epoch(u32::MAX),
             seq: u64::MAX,
         };
-        let time = now.saturating_add(SKEW_MAX);
-        if wanted < time {
-            (self.0.clock_corrections).push(Moment::from(Point { position, time }));
-        }
-        self
+        corrections.extend((wanted < time).then_some(ClockCorrection {
+            position: Some(end.into()),
+            time,
+            repeats_until: 0,
+        }));
+        Ok(self)
     }
 
     pub(crate) fn corrected(&self, point: Point) -> Point {
@@ -51,5 +65,31 @@ impl Timeline {
             show_time(last.time),
             show_time(next.time),
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_time_is_rejected_unless_its_first_occurrence_was_wrong() {
+        let is_found = |wanted: i64, repeats_until: i64| {
+            let clock_corrections = vec![ClockCorrection {
+                position: None,
+                time: 100,
+                repeats_until,
+            }];
+            let timeline = Timeline(Retention {
+                clock_corrections,
+                ..Retention::default()
+            });
+            timeline.searching(wanted, 1000).is_ok()
+        };
+        assert_eq!(
+            [99, 100, 139, 140].map(|it| is_found(it, 140)),
+            [true, false, false, true]
+        );
+        assert!(is_found(120, 0) && is_found(120, 2 * SKEW_MAX));
     }
 }

@@ -158,7 +158,7 @@ impl Kernel {
                     end: state.known_end(),
                     is_delegated: first && self.cx.session().owes_write_lease(Ino(inode.ino)),
                 }),
-                mtime: self.cx.clock.now(),
+                mtime: self.cx.now(),
                 uid: how.uid,
                 opener: file.user(),
                 is_tentative: is_through,

@@ -87,7 +87,7 @@ impl Names {
         self.cx.runtime.spawn_boxed(async move {
             let is_due = |Entry { attr, .. }| {
                 attr.atime <= attr.mtime.max(attr.ctime)
-                    || names.cx.clock.now().saturating_sub(attr.atime) > RELATIME_NANOS
+                    || names.cx.now().saturating_sub(attr.atime) > RELATIME_NANOS
             };
             if names.cx.options.atime == AtimePolicy::Relative
                 && !names.get_attr(ino).await.is_ok_and(is_due)

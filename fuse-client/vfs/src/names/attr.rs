@@ -161,7 +161,7 @@ impl Names {
                 self.data.flush_locked(inode).await?;
             }
             if let (true, Some(SetTime::At(time))) = (is_dirty && stays, change.mtime)
-                && time > self.cx.clock.now()
+                && time > self.cx.now()
             {
                 // The server limits a commit's time to its own: a time in the future must be set after the data is there.
                 self.data.flush_locked(inode).await?;
@@ -234,8 +234,7 @@ impl Names {
         let timed = inode.filter(|_| change.mtime.is_some());
         if let Some(inode) = timed {
             let state = inode.state();
-            let in_future =
-                matches!(change.mtime, Some(SetTime::At(at)) if at > self.cx.clock.now());
+            let in_future = matches!(change.mtime, Some(SetTime::At(at)) if at > self.cx.now());
             if state.data.health.lost().is_some() || (in_future && !state.data.is_empty()) {
                 return Ok(None);
             }
@@ -248,7 +247,7 @@ impl Names {
             if let Some(cached) = self.cx.coherence.cache.attr(ino) {
                 ahead.adopt_attr(cached);
             }
-            match ahead.set_attr(ino, change, (caller, self.cx.clock.now())) {
+            match ahead.set_attr(ino, change, (caller, self.cx.now())) {
                 Plan::Answered(changed) => Plan::Answered((changed, changing)),
                 Plan::Wait => Plan::Wait,
                 Plan::Usual => Plan::Usual,

@@ -186,7 +186,7 @@ impl Names {
         self.outbox.hold_if_busy(&[parent]).await;
         let generation = self.cx.generation();
         let made = self.outbox.ahead(|ahead| {
-            let by = (caller, self.cx.clock.now());
+            let by = (caller, self.cx.now());
             let made = ahead.create((parent, &name), &node, exclusive, by);
             if let (Plan::Answered(Ok(attr)), true) = (&made, open) {
                 // Under the lock, so that it is known when the answer comes.
@@ -250,7 +250,7 @@ impl Names {
         }
         let gone = self.outbox.ahead(|ahead| {
             self.loses_name(ahead, parent, &name);
-            ahead.unlink((parent, &name), directory, (caller, self.cx.clock.now()))
+            ahead.unlink((parent, &name), directory, (caller, self.cx.now()))
         });
         if let Some((gone, _)) = gone.await? {
             return gone.map(drop);
@@ -332,7 +332,7 @@ impl Names {
                     return Plan::Usual;
                 }
                 self.loses_name(ahead, new_parent, &new_name);
-                let by = (caller, self.cx.clock.now());
+                let by = (caller, self.cx.now());
                 ahead.rename((parent, &name), (new_parent, &new_name), no_replace, by)
             };
             if !exchange && let Some((moved, _)) = self.outbox.ahead(plan).await? {
@@ -432,7 +432,7 @@ impl Names {
         self.queue_or_commit_file(link.ino).await?;
         cancel::check()?;
         let generation = self.cx.generation();
-        let plan = |ahead: &mut State| ahead.link(link, (caller, self.cx.clock.now()));
+        let plan = |ahead: &mut State| ahead.link(link, (caller, self.cx.now()));
         let Some(planned) = self.outbox.commit_in_batch(plan).await? else {
             return Ok(None);
         };

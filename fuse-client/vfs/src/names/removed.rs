@@ -39,7 +39,7 @@ impl Names {
         change: impl FnOnce(&mut Removed) -> FsResult<()>,
     ) -> FsResult<Entry> {
         let last = self.nameless(ino).filter(|it| it.kind() != FileKind::File);
-        let now = self.cx.clock.now();
+        let now = self.cx.now();
         let attr = self
             .cx
             .coherence
@@ -58,7 +58,7 @@ impl Names {
     }
 
     pub(super) fn set_removed_attr(&self, ino: u64, change: &AttrChange) -> FsResult<Entry> {
-        let now = self.cx.clock.now();
+        let now = self.cx.now();
         let time = |to| match to {
             SetTime::Now => now,
             SetTime::At(nanos) => nanos,

@@ -41,8 +41,17 @@ pub async fn list(
     parts.extend(found.former(progress).await);
     let (mut windows, mut marks, mut bytes) = (Vec::new(), Vec::new(), 0);
     for part in parts {
-        let covered = part.contents.windows();
-        let mut named = part.contents.retention().marks;
+        let (mut covered, retention) = (part.contents.windows(), part.contents.retention());
+        for end in covered
+            .iter_mut()
+            .flat_map(|it| [&mut it.first, &mut it.last])
+        {
+            end.time = retention.corrected_time(end.position, end.time);
+        }
+        let mut named = retention.marks.clone();
+        for mark in &mut named {
+            mark.time = retention.corrected_time(mark.at(), mark.time);
+        }
         named.retain(|mark| covered.iter().any(|window| window.contains(mark.at())));
         marks.extend(named.iter().map(Mark::from));
         windows.extend((covered.iter()).map(|it| Window::from(&v1::BackupWindow::from(it))));

@@ -295,6 +295,7 @@ impl Driver {
         for invalidation in frame.invalidations {
             shared.invalidate(invalidation);
         }
+        *shared.leader_time.lock() = frame.time.map(|time| (time, BootInstant::now()));
         let now = Instant::now();
         let mut completions = Vec::with_capacity(frame.responses.len());
         let mut gone = frame.session_ended;

@@ -42,6 +42,8 @@ pub(super) struct Shared {
     pub(super) home: Mutex<(usize, Standing)>,
     pub(super) options: SessionOptions,
     pub(super) state: Mutex<State>,
+    /// The time in the leader's last frame, and when that arrived.
+    pub(super) leader_time: Mutex<Option<(i64, BootInstant)>>,
     pub(super) lease: Lease,
     /// Like `lease`, but capped by the lease on the volume's fence marker.
     pub(super) deferral: Lease,
@@ -78,6 +80,7 @@ impl Shared {
         Arc::new(Self {
             regions,
             home: Mutex::new(home),
+            leader_time: Mutex::default(),
             options,
             state: Mutex::new(state),
             lease: Lease::new(now),

@@ -26,10 +26,15 @@ pub(crate) fn retain<V: View>(txn: &mut Txn<V>, op: &v1::Retain) -> OpResult {
     let RetentionRecord(mut retention) = txn.get(&key)?.unwrap_or_default();
     let now = Moment::new(txn.position, txn.time);
     let asked = op.change.as_ref().ok_or(FsError::NotSupported)?;
-    if let Change::CorrectClock(_) = asked {
+    if let Change::CorrectClock(is_certain) = *asked {
         // The head is written last, so it still has the former time.
         let head: Option<HeadRecord> = txn.get(&keys::head(txn.volume))?;
-        note_correction(&mut retention, head.unwrap_or_default().time.0, &now);
+        note_correction(
+            &mut retention,
+            head.unwrap_or_default().time.0,
+            &now,
+            is_certain,
+        );
     }
     change(&mut retention, asked, now)?;
     match retention == Retention::default() {
@@ -40,7 +45,7 @@ pub(crate) fn retain<V: View>(txn: &mut Txn<V>, op: &v1::Retain) -> OpResult {
 }
 
 /// Records that the volume's time has changed from `former` to that of `now`.
-fn note_correction(retention: &mut Retention, former: i64, now: &Moment) {
+fn note_correction(retention: &mut Retention, former: i64, now: &Moment, is_certain: bool) {
     if now.time >= former {
         return;
     }
@@ -51,7 +56,11 @@ fn note_correction(retention: &mut Retention, former: i64, now: &Moment) {
         if retention.clock_corrections.len() >= MOMENTS_MAX {
             retention.clock_corrections.remove(0);
         }
-        retention.clock_corrections.push(now.clone());
+        retention.clock_corrections.push(v1::ClockCorrection {
+            position: now.position,
+            time: now.time,
+            repeats_until: if is_certain { 0 } else { former },
+        });
     }
 }
 

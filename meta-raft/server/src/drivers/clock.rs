@@ -76,7 +76,8 @@ async fn correct_one(ctx: &Context, id: VolumeId) {
         Err(corruption) => return ctx.damage.report("a volume's settings", &corruption),
     }
     let (volume, by) = (state.name(id), Duration::from_nanos(ahead.unsigned_abs()));
-    match crate::backup::retain(&ctx.proposer, id, Change::CorrectClock(true)).await {
+    let correction = Change::CorrectClock(clock.disproves(time));
+    match crate::backup::retain(&ctx.proposer, id, correction).await {
         Ok(_) => tracing::warn!(volume, ?by, "a clock was ahead; set the volume's time back"),
         Err(error) => tracing::debug!(volume, %error, "cannot set the volume's time back"),
     }

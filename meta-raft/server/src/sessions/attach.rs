@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt;
+use futures::stream::BoxStream;
 use heliofs_proto::v1::{self, sessions_server::Sessions};
 use meta_leader::Leader;
 use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::{Request, Response, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::Context;
-use super::outbox::Frames;
 use crate::auth::Grant;
+use crate::clock::ClusterClock;
 use crate::grpc::checks::Answer;
 
 /// An unreachable bucket must not keep a cluster from starting.
@@ -49,6 +51,7 @@ impl Delay {
 pub struct SessionsService {
     leader: Arc<Leader>,
     delay: Delay,
+    clock: ClusterClock,
 }
 
 impl SessionsService {
@@ -57,6 +60,7 @@ impl SessionsService {
         Self {
             leader: ctx.leader(),
             delay: Delay::default(),
+            clock: ctx.state.clock().clone(),
         }
     }
 
@@ -67,14 +71,25 @@ impl SessionsService {
 
 #[tonic::async_trait]
 impl Sessions for SessionsService {
-    type AttachStream = Frames;
+    type AttachStream = BoxStream<'static, Result<v1::ServerFrame, Status>>;
 
-    async fn attach(&self, request: Request<Streaming<v1::ClientFrame>>) -> Answer<Frames> {
+    async fn attach(
+        &self,
+        request: Request<Streaming<v1::ClientFrame>>,
+    ) -> Answer<Self::AttachStream> {
         let caller = Box::new(Grant::of(&request)?);
         let inbound = Box::pin(request.into_inner());
         if self.leader.leadership.borrow().leading().is_some() {
             self.delay.wait().await;
         }
-        self.leader.attach(caller, inbound).await.map(Response::new)
+        let (frames, clock) = (
+            self.leader.attach(caller, inbound).await?,
+            self.clock.clone(),
+        );
+        let stamped = frames.map_ok(move |frame| v1::ServerFrame {
+            time: Some(clock.stamp().0),
+            ..frame
+        });
+        Ok(Response::new(Box::pin(stamped)))
     }
 }

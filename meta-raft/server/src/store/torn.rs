@@ -1,8 +1,8 @@
 //! Drops the write that a power cut has torn, before RocksDB opens its files.
 //!
 //! RocksDB either rejects a last record with a wrong checksum, or drops everything behind the first
-//! bad one. The log's writer syncs each record before it begins the next, so a bad record with a valid
-//! one behind it was durable once, and only a bad record without one can be unfinished.
+//! bad one. The log's writer syncs each record before it begins the next, so only the last one can be
+//! unfinished. It is then cut short, or its missing sectors read as zeros. All else is damage.
 //!
 //! The format is described in RocksDB's `db/log_format.h`.
 
@@ -49,13 +49,19 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
     crc.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }
 
+/// A block is padded where it has no room for a header.
+fn skip_padding(at: usize) -> usize {
+    if BLOCK - at % BLOCK < HEADER {
+        at.next_multiple_of(BLOCK)
+    } else {
+        at
+    }
+}
+
 fn record(file: &[u8], mut at: usize) -> Option<Record> {
     let (mut start, mut filled, mut expected) = ([0; 8], 0, [FIRST, FULL]);
     loop {
-        // A block is padded where it has no room for a header.
-        if BLOCK - at % BLOCK < HEADER {
-            at = at.next_multiple_of(BLOCK);
-        }
+        at = skip_padding(at);
         let (kind, content) = fragment(file, at).filter(|it| expected.contains(&it.0))?;
         for (to, from) in start.iter_mut().skip(filled).zip(content) {
             *to = *from;
@@ -74,48 +80,66 @@ fn last_intact(file: &[u8]) -> Option<(usize, Record)> {
     std::iter::successors(first, |(_, it)| Some((it.end, record(file, it.end)?))).last()
 }
 
+/// Whether the bytes from `from` on are one record that lacks only its end or whole sectors.
+fn is_unfinished(file: &[u8], from: usize) -> bool {
+    let is_zero = |bytes: &[u8]| bytes.iter().all(|it| *it == 0);
+    let lacks_sector = |start: usize, end: usize| {
+        let mut sectors = (start / SECTOR * SECTOR..end).step_by(SECTOR);
+        sectors.any(|at| is_zero(&file[at.max(from)..file.len().min(at + SECTOR)]))
+    };
+    let (mut at, mut expected) = (skip_padding(from), [FIRST, FULL]);
+    while let Some(&[.., low, high, kind]) = file.get(at..at + HEADER) {
+        let block_end = (at + 1).next_multiple_of(BLOCK);
+        if !lacks_sector(at, at + HEADER) {
+            let end = at + HEADER + usize::from(u16::from_le_bytes([low, high]));
+            let is_last = kind == expected[1] && end <= block_end;
+            let is_plausible = is_last || kind == expected[0] && end == block_end;
+            if !is_plausible || end > file.len() {
+                return is_plausible;
+            }
+            if fragment(file, at).is_none() && !lacks_sector(at, end) {
+                return false;
+            }
+            if is_last {
+                return is_zero(&file[end..]);
+            }
+        }
+        (at, expected) = (block_end, [MIDDLE, LAST]);
+    }
+    true
+}
+
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Whole,
     /// The bytes from this offset on are an unfinished write.
     Torn(usize),
-    /// The record at this offset is bad, and a later one is valid.
+    /// The record at this offset is bad, although it was durable once.
     Damaged(usize),
 }
 
-fn judge_log(file: &[u8]) -> Verdict {
+/// With `is_log`, the file is a write-ahead log, and otherwise a manifest.
+fn judge(file: &[u8], is_log: bool) -> Verdict {
     let last = last_intact(file);
     let intact = last.as_ref().map_or(0, |(_, it)| it.end);
     // A torn record may carry a user's file that is itself a RocksDB log. A record of this log
     // continues its sequence numbers, each of which takes more than a byte.
     let is_own = |at: usize, found: Record| {
-        last.as_ref().is_none_or(|(last_at, last)| {
-            let operations =
-                u64::from_le_bytes(found.start).checked_sub(u64::from_le_bytes(last.start));
-            operations.is_some_and(|it| it <= (at - last_at) as u64)
-        })
+        last.as_ref()
+            .filter(|_| is_log)
+            .is_none_or(|(last_at, last)| {
+                let operations =
+                    u64::from_le_bytes(found.start).checked_sub(u64::from_le_bytes(last.start));
+                operations.is_some_and(|it| it <= (at - last_at) as u64)
+            })
     };
+    let is_valid = |at| record(file, at).is_some_and(|it| is_own(at, it));
     if intact == file.len() {
         Verdict::Whole
-    } else if (intact..file.len()).any(|at| record(file, at).is_some_and(|it| is_own(at, it))) {
+    } else if is_unfinished(file, intact) && !(intact..file.len()).any(is_valid) {
+        Verdict::Torn(intact)
+    } else {
         Verdict::Damaged(intact)
-    } else {
-        Verdict::Torn(intact)
-    }
-}
-
-/// RocksDB deletes files once a record of its manifest is durable, so a rotten last record must not
-/// pass for an unfinished one. This accepts only the zeros of sectors that were never written, and
-/// leaves everything else to RocksDB.
-fn judge_manifest(file: &[u8]) -> Verdict {
-    let intact = last_intact(file).map_or(0, |(_, it)| it.end);
-    let last_sector = file.len().saturating_sub(1) / SECTOR * SECTOR;
-    let is_unwritten = file[last_sector.max(intact)..].iter().all(|it| *it == 0);
-    let is_last = || (intact..file.len()).all(|at| record(file, at).is_none());
-    if (1..file.len()).contains(&intact) && is_unwritten && is_last() {
-        Verdict::Torn(intact)
-    } else {
-        Verdict::Whole
     }
 }
 
@@ -130,12 +154,13 @@ fn read(path: &Path) -> Result<Vec<u8>, OpenError> {
 /// Files with the length that they should have.
 type Cuts = Vec<(PathBuf, usize)>;
 
+/// RocksDB reports the damage of a manifest by itself.
 fn torn_manifest(database: &Path) -> Result<Cuts, OpenError> {
     let current = read(&database.join("CURRENT"))?;
     let name = String::from_utf8_lossy(&current);
     let path = database.join(name.trim_end());
     if path.is_file()
-        && let Verdict::Torn(length) = judge_manifest(&read(&path)?)
+        && let Verdict::Torn(length @ 1..) = judge(&read(&path)?, false)
     {
         return Ok(vec![(path, length)]);
     }
@@ -159,7 +184,7 @@ fn torn_logs(database: &Path) -> Result<Cuts, OpenError> {
     let damaged = |path: &Path, at| {
         let path = path.display();
         OpenError::Damaged(format!(
-            "{path} has a bad record at byte {at}, and valid ones follow"
+            "{path} has a bad record at byte {at}, which is no unfinished write"
         ))
     };
     let mut cuts = Cuts::new();
@@ -168,7 +193,7 @@ fn torn_logs(database: &Path) -> Result<Cuts, OpenError> {
         if let Some((earlier, at)) = cuts.first().filter(|_| record(&file, 0).is_some()) {
             return Err(damaged(earlier, *at));
         }
-        match judge_log(&file) {
+        match judge(&file, true) {
             Verdict::Whole => {}
             Verdict::Torn(length) => cuts.push((path, length)),
             Verdict::Damaged(at) => return Err(damaged(&path, at)),
@@ -224,7 +249,7 @@ pub(super) fn drop_from_manifest(database: &Path) -> Result<(), OpenError> {
 
 /// Drops the unfinished last record of a database's write-ahead log.
 ///
-/// Errors: `Damaged` if a valid record follows a bad one. Nothing is changed then.
+/// Errors: `Damaged` if another record is bad. Nothing is changed then.
 pub(super) fn drop_from_logs(database: &Path) -> Result<(), OpenError> {
     repair(database, torn_logs)
 }

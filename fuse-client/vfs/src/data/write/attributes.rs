@@ -30,7 +30,7 @@ impl Data {
         attr: &v1::Attr,
         caller: Caller,
     ) -> bool {
-        let (session, now) = (self.cx.session(), self.cx.clock.now());
+        let (session, now) = (self.cx.session(), self.cx.now());
         let changes_payer = change.uid.is_some_and(|uid| uid != attr.uid)
             || change.gid.is_some_and(|gid| gid != attr.gid);
         let limits = self.cx.space.of(session.id()).limits;

@@ -69,7 +69,7 @@ impl Data {
         };
         let queued = self
             .outbox
-            .ahead(|ahead| ahead.commit(&commit, self.cx.clock.now()));
+            .ahead(|ahead| ahead.commit(&commit, self.cx.now()));
         Ok(queued.await?.is_some())
     }
 

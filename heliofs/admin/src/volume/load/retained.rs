@@ -1,6 +1,6 @@
 //! What a volume goes on retaining when it is created from earlier records.
 
-use heliofs_proto::v1::{Moment, Retention};
+use heliofs_proto::v1::{ClockCorrection, Moment, Retention};
 
 /// Combines the retention in the records with the one in the backup's catalog, which is newer unless
 /// the nodes could not reach the bucket. `recipient` is the public key of an encrypted backup.
@@ -19,7 +19,7 @@ pub(crate) fn merge(recorded: Retention, catalog: Retention, recipient: &str) ->
     // What either has released may be deleted already.
     let horizons = catalog.horizon.into_iter().chain(recorded.horizon);
     let mut clock_corrections = [catalog.clock_corrections, recorded.clock_corrections].concat();
-    clock_corrections.sort_by_key(Moment::at);
+    clock_corrections.sort_by_key(ClockCorrection::at);
     clock_corrections.dedup();
     Retention {
         clock_corrections,

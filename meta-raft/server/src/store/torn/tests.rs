@@ -18,6 +18,10 @@ fn database(values: &[Vec<u8>]) -> (TempDir, PathBuf, Vec<usize>) {
     (directory, log, ends)
 }
 
+fn judge_log(file: &[u8]) -> Verdict {
+    judge(file, true)
+}
+
 fn values(sizes: &[usize]) -> Vec<Vec<u8>> {
     sizes.iter().map(|size| vec![0x55; *size]).collect()
 }
@@ -57,6 +61,25 @@ fn every_flipped_bit_in_front_of_a_valid_record_is_damage() {
         let mut file = whole.clone();
         file[bit / 8] ^= 1 << (bit % 8);
         assert_eq!(judge_log(&file), Verdict::Damaged(ends[0]), "bit {bit}");
+    }
+}
+
+#[test]
+fn the_last_record_may_be_cut_anywhere_but_garbage_at_the_end_is_damage() {
+    let (_directory, log, ends) = database(&values(&[10, 40_000]));
+    let whole = fs::read(log).unwrap();
+    for length in (ends[0] + 1..ends[0] + 20).chain(BLOCK - 10..BLOCK + 20) {
+        assert_eq!(
+            judge_log(&whole[..length]),
+            Verdict::Torn(ends[0]),
+            "{length}"
+        );
+    }
+    for from in [0, 20, ends[0] + 100, ends[1] - 1] {
+        let mut file = whole.clone();
+        file[from..].fill(0xa7);
+        let record = if from < ends[0] { 0 } else { ends[0] };
+        assert_eq!(judge_log(&file), Verdict::Damaged(record), "{from}");
     }
 }
 
