@@ -6,6 +6,7 @@
 //! - [`bucket`]: [`Bucket`], the operations on one volume's objects
 //! - [`marker`]: the object that says whose prefix this is
 //! - `aws_credentials`: profiles and roles; `http`: client settings; `trust`: certificate authorities
+//! - `state`: whether a bucket is up, down or denied
 //! - `storage_class`: the storage class of segments
 //! - [`register`]: [`Register`], an object that is changed by conditional puts only
 //! - [`plain`]: [`PlainBucket`], objects under their own keys, whoever wrote them; [`listing`]: their names in order
@@ -33,6 +34,8 @@ mod rate;
 pub mod register;
 mod requests;
 pub mod s3;
+#[doc(hidden)]
+pub mod state;
 mod storage_class;
 mod trust;
 

@@ -14,11 +14,12 @@
 //! - `sweep`: read-ahead into the disk tier, for shuffled reads
 //! - `scans`: how far a fetch reaches
 //! - [`nearby`]: caches in front of the bucket
-//! - `replica`: a nearby copy of the bucket, which is only read
+//! - `buckets`: the order in which reads ask the buckets
 //! - `warmup`: filling, checking and emptying caches on request
 //! - `second`: another region's bucket, for what the own one lacks
 //! - `flights`: what is being fetched, so that nobody fetches it twice
 
+mod buckets;
 mod damage_log;
 mod direct;
 mod encoded;
@@ -32,7 +33,6 @@ mod local;
 pub mod nearby;
 pub mod options;
 mod prefetch;
-mod replica;
 mod responses;
 mod scans;
 mod second;

@@ -1,10 +1,13 @@
 //! Mirror regions: replication, promotion and failback.
 
+mod buckets;
+mod chains;
 mod chaos;
 mod check;
 mod client_failover;
 mod clouds;
 mod clusters;
+mod compacted;
 mod copy;
 mod fence;
 mod follow;
@@ -12,6 +15,7 @@ mod forced;
 mod keys;
 mod link;
 mod mutual;
+mod only_copy;
 mod overwriting;
 mod promote;
 mod rebuilt;

@@ -6,13 +6,14 @@ use std::time::Duration;
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
-use meta_client::Cluster;
+use meta_client::{Cluster, ClusterError};
 use meta_core::keys::Tag;
 use meta_core::limits::core_level_known;
 use meta_core::records::{Record, SettingsRecord};
 use prost::Message;
 
 use crate::follow::{Failed, Follower};
+use crate::sources::epoch_of;
 use crate::target::Answered;
 use crate::wanted::id_conflict;
 
@@ -75,6 +76,36 @@ impl Follower {
         }
     }
 
+    /// Before a load that no operator has asked for: fails unless the source is known to have all
+    /// that this mirror has, which may otherwise be the only copy.
+    pub(crate) async fn expect_nothing_is_lost(&self, slot: &v1::MirrorSlot) -> Result<(), Failed> {
+        let (head, time) = self.head(VolumeId(slot.volume))?;
+        let theirs = self.source.get_volume(&self.names.source).await?;
+        // The lineage has found that the later epoch begins after this mirror's last entry.
+        if epoch_of(&theirs) > head.epoch.0 || self.overrun_at == Some(head) {
+            return Ok(());
+        }
+        let finding = match slot.has_entry(head, time) {
+            Some(true) => return Ok(()),
+            Some(false) => "it lacks",
+            None => {
+                let mut log = self
+                    .source
+                    .follow(&self.names.source, head, false)
+                    .committed_at(time);
+                match log.next().await {
+                    Ok(_) => return Ok(()),
+                    Err(ClusterError::Trimmed(_)) => "it cannot tell any more whether it has",
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        };
+        Err(Failed::other_history(format!(
+            "source: {finding} this mirror's changes up to {head}, so they may exist only here; \
+             unless it was rolled back, load its history with `heliofs mirror reload`"
+        )))
+    }
+
     /// Loads the volume, and says why; returns its id.
     pub(crate) async fn load(&mut self, why: String) -> Result<VolumeId, Failed> {
         self.expect_members_know_loads().await?;
@@ -97,7 +128,7 @@ impl Follower {
         if served.is_some_and(|mirror| mirror.state() == MirrorState::Following) {
             let (ours, _) = self.head(volume)?;
             if position < ours {
-                return Err(Failed::Refused(format!(
+                return Err(Failed::other_history(format!(
                     "the source's copy is at position {position}, but this mirror is already at \
                      {ours}: was the source rolled back? `heliofs mirror reload` loads it anyway"
                 )));

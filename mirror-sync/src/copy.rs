@@ -1,24 +1,26 @@
 //! Copies objects from the source region's bucket into this region's: tasks are leased from the mirror's leader, pulled,
 //! verified, uploaded and reported in batches. Any number of copiers share the work; each mount of the mirror is one.
 
+mod transfer;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use blockstore::{Bucket, CopyNews, Kind, StoreError};
+use blockstore::{Bucket, CopyNews, SegmentStore, StoreError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
-use object_store::PutPayload;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::repack::repack;
+pub(crate) use self::transfer::is_whole;
+use self::transfer::{Ended, Failure, States, Transfer, Whence};
 
 /// Before the leader is asked again when it had nothing, and when it could not be asked.
 const IDLE: Duration = Duration::from_millis(250);
@@ -38,10 +40,6 @@ const READS_TAKE: Duration = Duration::from_secs(30);
 
 /// Segments stored lately that are remembered.
 const STORED_MAX: usize = 1 << 14;
-
-/// An object that the second bucket does not have is asked for this often, at least [`ABSENT_PAUSE`] apart, before that counts.
-const ABSENT_MAX: u32 = 3;
-const ABSENT_PAUSE: Duration = Duration::from_millis(500);
 
 /// Dead objects deleted at once, and the pause when there are none.
 const DELETIONS: u32 = 512;
@@ -106,6 +104,9 @@ type Brought = (Bytes, OwnedSemaphorePermit);
 /// One copier.
 pub struct Copier {
     buckets: Arc<Buckets>,
+    states: States,
+    /// Why the last copy has failed, unless one has succeeded since.
+    error: String,
     host: Arc<dyn Host>,
     parallel: usize,
     report: v1::CopyReport,
@@ -133,28 +134,9 @@ fn pauses() -> ExponentialBackoff {
         .build()
 }
 
-/// Where a stored object came from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Whence {
-    /// It was there.
-    Found,
-    /// It was pulled, here or by a read.
-    Pulled,
-    /// It was built from others that were there.
-    Repacked,
-}
-
-/// How a task ended.
-enum Ended {
-    Stored(Whence),
-    Bad(String),
-    /// Left for later, or for others.
-    Later(StoreError),
-}
-
 struct Done {
     task: v1::CopyTask,
-    ended: Ended,
+    ended: Result<Ended, Failure>,
     pulled: u64,
 }
 
@@ -163,6 +145,8 @@ impl Copier {
     pub fn new(buckets: Buckets, host: Arc<dyn Host>, parallel: usize) -> Self {
         let bucket = buckets.own_uuid.clone();
         Self {
+            states: States::of(&buckets),
+            error: String::new(),
             buckets: Arc::new(buckets),
             host,
             parallel: parallel.max(1),
@@ -185,6 +169,14 @@ impl Copier {
     #[must_use]
     pub fn counting_from(self, progress: CopyProgress) -> Self {
         Self { progress, ..self }
+    }
+
+    /// Shares the states of the buckets with the reads of `store`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn beside(mut self, store: &SegmentStore) -> Self {
+        self.states.adopt(store.bucket_states());
+        self
     }
 
     /// Copies until cancelled; what is under way then is left to others. `news`: what reads of this process find out.
@@ -236,7 +228,12 @@ impl Copier {
                 && let Some(task) = self.next_task(&mut queue)
             {
                 let object = self.pulled.remove(&SegmentId(task.segment));
-                under_way.spawn(copy(Arc::clone(&self.buckets), task, object));
+                under_way.spawn(copy(
+                    Arc::clone(&self.buckets),
+                    self.states.clone(),
+                    task,
+                    object,
+                ));
             }
             self.progress.under_way = under_way.len() as u64;
             self.host.progress(&self.progress);
@@ -259,13 +256,7 @@ impl Copier {
                     Ok(done) => {
                         self.under_way.remove(&done.task.segment);
                         self.pulled.remove(&SegmentId(done.task.segment));
-                        if self.take(done) {
-                            self.pauses = pauses();
-                        } else {
-                            // The store is away, or refuses: not one task after the other.
-                            let pause = self.pauses.next().unwrap_or(PAUSE_MAX);
-                            ask_at = ask_at.max(Instant::now() + pause);
-                        }
+                        ask_at = ask_at.max(Instant::now() + self.take(done));
                     }
                     Err(error) => {
                         tracing::error!(%error, "a copy task failed; it is left to other workers");
@@ -305,15 +296,21 @@ impl Copier {
             ..v1::CopyReport::default()
         };
         let report = std::mem::replace(&mut self.report, empty);
+        // Tasks that cannot be done here are left to other copiers.
+        let problem = self.states.own.problem();
+        let max = if problem.is_some() { 0 } else { max };
         // Without room for them they would be refused, and their bytes lost.
         let wanted: Vec<_> = self.wanted.drain(..max.min(self.wanted.len())).collect();
         let stored: Vec<u64> = report.stored.clone();
-        let working = self.under_way.iter().copied().collect();
-        let session = self.host.session();
-        match session
-            .take_copies(report.clone(), max as u32, &wanted, working)
-            .await
-        {
+        let ask = v1::TakeCopies {
+            report: Some(report.clone()),
+            segments_max: max as u32,
+            wanted: wanted.iter().map(|it| it.0).collect(),
+            working: self.under_way.iter().copied().collect(),
+            error: problem.unwrap_or_else(|| self.error.clone()),
+            check: None,
+        };
+        match self.host.session().ask_for_copies(ask).await {
             Ok(copies) => {
                 self.report_since = None;
                 for segment in stored {
@@ -395,17 +392,19 @@ impl Copier {
         }
     }
 
-    /// Takes in how a task ended; `false`: it is left for later.
-    fn take(&mut self, done: Done) -> bool {
+    /// Takes in how a task ended; returns the pause before more are asked for.
+    fn take(&mut self, done: Done) -> Duration {
         let Done {
             task,
             ended,
             pulled,
         } = done;
         self.count_pulled(pulled);
-        let mut is_now = true;
+        let mut pause = Duration::ZERO;
         match ended {
-            Ended::Stored(whence) => {
+            Ok(Ended::Stored(whence)) => {
+                self.pauses = pauses();
+                self.error.clear();
                 self.progress.copied_segments += 1;
                 self.progress.copied_bytes += task.length;
                 self.progress.found_segments += u64::from(whence == Whence::Found);
@@ -416,7 +415,8 @@ impl Copier {
                 let before = |lost: &v1::LostCopy| lost.segment != task.segment || lost.replace;
                 self.report.lost.retain(before);
             }
-            Ended::Bad(reason) => {
+            Ok(Ended::Bad(reason)) => {
+                self.pauses = pauses();
                 tracing::error!(segment = task.segment, reason, "a segment cannot be copied");
                 self.progress.bad_segments += 1;
                 self.report.bad.push(v1::BadCopy {
@@ -424,14 +424,21 @@ impl Copier {
                     reason,
                 });
             }
-            Ended::Later(error) => {
-                tracing::warn!(segment = task.segment, %error, "copying a segment failed; it will be retried");
-                is_now = false;
+            Ok(Ended::Postponed(why)) => (self.error, pause) = (why, FAILED),
+            Err(Failure { bucket, error }) => {
+                self.error = format!("{bucket}: {error}");
+                tracing::warn!(
+                    segment = task.segment,
+                    error = self.error,
+                    "copying a segment failed; it will be retried"
+                );
+                // The store is away, or refuses: not one task after the other.
+                pause = self.pauses.next().unwrap_or(PAUSE_MAX);
             }
         }
         // Also that it is not at work on this one any more: others may be able to.
         self.report_since.get_or_insert_with(Instant::now);
-        is_now
+        pause
     }
 }
 
@@ -446,17 +453,16 @@ async fn hear(news: &mut Option<mpsc::Receiver<CopyNews>>) -> CopyNews {
     std::future::pending().await
 }
 
-pub(crate) fn is_whole(task: &v1::CopyTask, object: &Bytes) -> bool {
-    object.len() as u64 == task.length && crc32fast::hash(object) == task.checksum
-}
-
-async fn copy(buckets: Arc<Buckets>, task: v1::CopyTask, brought: Option<Brought>) -> Done {
-    let mut pulled = 0;
+async fn copy(
+    buckets: Arc<Buckets>,
+    states: States,
+    task: v1::CopyTask,
+    brought: Option<Brought>,
+) -> Done {
     let (object, _room) = brought.unzip();
-    let ended = match copied(&buckets, &task, object, &mut pulled).await {
-        Ok(ended) => ended,
-        Err(error) => Ended::Later(error),
-    };
+    let mut transfer = Transfer::new(&buckets, &states, &task);
+    let ended = transfer.run(object).await;
+    let pulled = transfer.pulled;
     Done {
         task,
         ended,
@@ -471,110 +477,14 @@ pub async fn copy_one(
     buckets: &Buckets,
     task: &v1::CopyTask,
 ) -> Result<Result<(), String>, StoreError> {
-    match copied(buckets, task, None, &mut 0).await? {
-        Ended::Stored(_) => Ok(Ok(())),
-        Ended::Bad(reason) => Ok(Err(reason)),
-        Ended::Later(error) => Err(error),
+    match Transfer::new(buckets, &States::of(buckets), task)
+        .run(None)
+        .await
+    {
+        Ok(Ended::Stored(_)) => Ok(Ok(())),
+        Ok(Ended::Bad(reason) | Ended::Postponed(reason)) => Ok(Err(reason)),
+        Err(failure) => Err(failure.error),
     }
-}
-
-async fn copied(
-    buckets: &Buckets,
-    task: &v1::CopyTask,
-    object: Option<Bytes>,
-    pulled: &mut u64,
-) -> Result<Ended, StoreError> {
-    let name = SegmentId(task.segment).object_name();
-    let mut replace = task.replace;
-    if task.look {
-        match buckets.own.get_about(&name, task.length).await {
-            Ok(there) if is_whole(task, &there) => return Ok(Ended::Stored(Whence::Found)),
-            Ok(_) => replace = true,
-            Err(error) if error.kind() == Kind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
-    let mut whence = Whence::Pulled;
-    let object = match object.filter(|object| is_whole(task, object)) {
-        Some(object) => object,
-        None => match repack(buckets, task, pulled).await? {
-            Some(object) => {
-                whence = Whence::Repacked;
-                object
-            }
-            None => match pull(buckets, task, &name, pulled).await? {
-                Ok(object) => object,
-                Err(reason) => return Ok(Ended::Bad(reason)),
-            },
-        },
-    };
-    if replace {
-        buckets.own.put(&name, object).await?;
-        return Ok(Ended::Stored(whence));
-    }
-    let payload = PutPayload::from_bytes(object.clone());
-    match buckets.own.put_new(&name, payload, task.checksum).await {
-        Ok(()) => {}
-        // Half of an object, or rot: metadata says what it must be.
-        Err(error) if error.kind() == Kind::AlreadyExists => {
-            buckets.own.put(&name, object).await?;
-        }
-        Err(error) => return Err(error),
-    }
-    Ok(Ended::Stored(whence))
-}
-
-/// The whole object, verified; or why the second bucket does not have it.
-async fn pull(
-    buckets: &Buckets,
-    task: &v1::CopyTask,
-    name: &str,
-    pulled: &mut u64,
-) -> Result<Result<Bytes, String>, StoreError> {
-    let (mut reason, mut is_damaged_anew) = (String::new(), false);
-    for attempt in 0..ABSENT_MAX {
-        if attempt > 0 {
-            tokio::time::sleep(ABSENT_PAUSE).await;
-        }
-        is_damaged_anew = false;
-        match buckets.second.get_about(name, task.length).await {
-            Ok(object) => {
-                *pulled += object.len() as u64;
-                if is_whole(task, &object) {
-                    return Ok(Ok(object));
-                }
-                let damage = format!(
-                    "the source's object has {} bytes with checksum {:08x}, expected {} with \
-                     {:08x}",
-                    object.len(),
-                    crc32fast::hash(&object),
-                    task.length,
-                    task.checksum
-                );
-                is_damaged_anew = damage != reason;
-                reason = damage;
-            }
-            Err(error) if error.kind() == Kind::NotFound => {
-                "it is missing from the source bucket".clone_into(&mut reason);
-            }
-            // This object alone (archived, forbidden), if the marker can be read.
-            Err(error) if error.kind() == Kind::Denied => {
-                reason = format!("cannot read it from the source bucket: {error}");
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    // An object that has rotted is the same each time: this one is damaged on its way.
-    if is_damaged_anew {
-        return Err(StoreError::Retry {
-            operation: "get",
-            key: name.to_owned(),
-            detail: reason,
-        });
-    }
-    // Of another bucket, or of one that was emptied, or that gives nothing, nothing can be said.
-    buckets.second.check_marker(&buckets.second_uuid).await?;
-    Ok(Err(reason))
 }
 
 /// Says what reads of this process bring from the source region, until cancelled: for hosts that copy nothing. `bucket`: the

@@ -1,4 +1,4 @@
-//! Copies the segments that replace a mirror's inline data, before a load discards that data.
+//! Copies the segments that replace a mirror's inline or compacted data, before a load discards it.
 //!
 //! A load skips the commands that moved the data, so the nodes cannot keep it as they do in replay.
 //! Workers learn of these segments only after the load, so the leader copies them itself.
@@ -73,7 +73,7 @@ impl Follower {
                 return Err(Failed::retry("the source or its bucket has changed"));
             }
             let detail = format!(
-                "cannot copy the objects that replace this mirror's small writes: {why}; \
+                "cannot copy the objects that replace this mirror's small writes and compacted data: {why}; \
                  `heliofs mirror reload` continues without them"
             );
             let since: Instant = *failing_since.get_or_insert_with(|| {

@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::lineage::{Mirrored, Source};
 use heliofs_proto::mirror::{Doing, lag_estimate};
-use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
+use heliofs_proto::v1::{self, MirrorObstacle, MirrorState, local_command::Op, log_item::Item};
 use meta_client::changelog::Traffic;
 use meta_client::{Cluster, ClusterError, ClusterOptions, Token};
 use tokio::sync::{mpsc, watch};
@@ -54,6 +54,8 @@ pub(crate) enum Failed {
     Upgrade(String),
     /// As things are it can't begin.
     Refused(String),
+    /// Like `Refused`, or like `Retry` for an unreachable source, with a remedy that `status` knows.
+    Blocked(MirrorObstacle, String),
     /// The new source is not ready to be followed.
     Waiting(String),
     /// Another node leads.
@@ -64,6 +66,10 @@ impl Failed {
     pub(crate) fn retry(why: impl Into<String>) -> Self {
         Self::Retry(why.into())
     }
+
+    pub(crate) fn other_history(why: String) -> Self {
+        Self::Blocked(MirrorObstacle::OtherHistory, why)
+    }
 }
 
 impl From<ClusterError> for Failed {
@@ -71,16 +77,20 @@ impl From<ClusterError> for Failed {
         match error {
             ClusterError::Trimmed(why) => Self::Load(why),
             // Not loaded by itself: perhaps it is the source that lost something, and what is here is the last copy of it.
-            ClusterError::OtherHistory(why) => Self::Refused(format!(
+            ClusterError::OtherHistory(why) => Self::other_history(format!(
                 "source: {why}; if its history is the right one, load it with `heliofs mirror \
                  reload`"
             )),
-            error @ (ClusterError::NotFound(_)
-            | ClusterError::TokenRefused { .. }
-            | ClusterError::Denied(_)) => Self::Refused(format!("source: {}", explain(&error))),
-            error @ (ClusterError::NoNode { .. }
-            | ClusterError::NoLeader { .. }
-            | ClusterError::Unknown { .. }
+            error @ ClusterError::NotFound(_) => Self::Refused(format!("source: {error}")),
+            error @ (ClusterError::TokenRefused { .. } | ClusterError::Denied(_)) => {
+                let why = format!("source: {}", explain(&error));
+                Self::Blocked(MirrorObstacle::TokenRejected, why)
+            }
+            error @ (ClusterError::NoNode { .. } | ClusterError::NoLeader { .. }) => Self::Blocked(
+                MirrorObstacle::SourceUnreachable,
+                format!("source: {error}"),
+            ),
+            error @ (ClusterError::Unknown { .. }
             | ClusterError::Untrusted { .. }
             | ClusterError::Invalid(_)) => Self::Retry(format!("source: {error}")),
         }
@@ -126,6 +136,8 @@ pub(crate) struct Follower {
     pub(crate) loads: u64,
     /// What objects the volume referred to before this position the source may have deleted.
     kept_from: Position,
+    /// The position at which a source that was sending this mirror its log gave it up.
+    pub(crate) overrun_at: Option<Position>,
     lag: Lag,
     overruns: Overruns,
 }
@@ -142,6 +154,7 @@ impl Follower {
             says: v1::MirrorStatus::default(),
             loads: 0,
             kept_from: Position::START,
+            overrun_at: None,
             lag: Lag::default(),
             overruns: Overruns::default(),
         }
@@ -175,6 +188,7 @@ impl Follower {
         if link.url != self.names.url {
             // The former source may have been ahead of the point where the new one took over.
             self.lag = Lag::default();
+            self.overrun_at = None;
         }
         (self.names.url, self.names.source, self.source) = (link.url, link.volume, link.cluster);
         Ok(())
@@ -185,21 +199,29 @@ impl Follower {
         // The last trouble that was logged.
         let mut told: Option<(Doing, String, Instant)> = None;
         loop {
-            let failed = match self.turn(must_load).await {
+            let failed = match self.turn(&mut must_load).await {
                 Err(failed) => failed,
                 Ok(never) => match never {},
             };
-            must_load = None;
+            let obstacle = match failed {
+                Failed::Blocked(obstacle, _) => obstacle,
+                _ => MirrorObstacle::Unspecified,
+            };
+            if obstacle == MirrorObstacle::OtherHistory {
+                self.overrun_at = None;
+            }
             let (doing, why, rest) = match failed {
                 Failed::Deposed => return,
-                Failed::Retry(why) => (Doing::Retrying, why, RETRY),
+                Failed::Retry(why) | Failed::Blocked(MirrorObstacle::SourceUnreachable, why) => {
+                    (Doing::Retrying, why, RETRY)
+                }
                 Failed::Load(why) => {
                     must_load = Some(why.clone());
                     (Doing::Loading, why, RETRY)
                 }
                 Failed::Waiting(why) => (Doing::Waiting, why, LOOK_AGAIN),
                 Failed::Upgrade(why) => (Doing::Upgrade, why, LOOK_AGAIN),
-                Failed::Refused(why) => (Doing::Refused, why, LOOK_AGAIN),
+                Failed::Refused(why) | Failed::Blocked(_, why) => (Doing::Refused, why, LOOK_AGAIN),
                 Failed::Diverges(why) => {
                     self.stop(&why).await;
                     (Doing::Stopped, why, LOOK_AGAIN)
@@ -216,7 +238,7 @@ impl Follower {
             let unmirrored = self.found().is_none().then(|| why.clone());
             self.target
                 .publish_unmirrored(&self.names.local, unmirrored);
-            self.say(doing, why);
+            self.say_because(doing, obstacle, why);
             let until = Instant::now() + rest;
             while Instant::now() < until {
                 tokio::time::sleep(SAY_EVERY).await;
@@ -242,11 +264,9 @@ impl Follower {
         Err(Failed::Deposed)
     }
 
-    /// From wherever the volume is until something fails.
-    async fn turn(
-        &mut self,
-        mut must_load: Option<String>,
-    ) -> Result<std::convert::Infallible, Failed> {
+    /// From wherever the volume is until something fails. `due` is why the next turn must load.
+    async fn turn(&mut self, due: &mut Option<String>) -> Result<std::convert::Infallible, Failed> {
+        let mut must_load = due.take();
         let cluster_id = self.target.cluster_id();
         let cluster_id =
             cluster_id.ok_or_else(|| Failed::retry("the mirror's cluster is not formed"))?;
@@ -312,6 +332,14 @@ impl Follower {
                 Some(mirror) => mirror.reason.clone(),
             };
             if lost || must_load.is_some() {
+                // A load that was interrupted has passed this check.
+                if following.is_some()
+                    && !broken_off
+                    && let Err(failed) = self.expect_nothing_is_lost(&slot).await
+                {
+                    *due = must_load;
+                    return Err(failed);
+                }
                 if following.is_some()
                     && let Some(rest) = self.overruns.must_load(Instant::now())
                 {
@@ -349,7 +377,12 @@ impl Follower {
         };
         let there = format!("the volume `{}` of {}", self.names.source, self.names.url);
         // A refusal comes before the slot is asked for: if that were lost later, the mirror would reload.
-        Err(Failed::Refused(match mirrored.judge(&theirs, cluster) {
+        let verdict = mirrored.judge(&theirs, cluster);
+        let rejection = match verdict {
+            Source::Circular => Failed::Refused,
+            _ => Failed::other_history,
+        };
+        Err(rejection(match verdict {
             Source::Same => return self.record_address(local, mirror).await,
             Source::Successor => return self.switch(local, theirs, cluster).await,
             Source::Forked(fork) => format!(
@@ -390,7 +423,9 @@ impl Follower {
         let volume = VolumeId(slot.volume);
         self.says.volume = volume.0;
         // Changes that were made while this mirror was down come before the entries that need them.
-        self.upstream.settings.sync(&self.link(), volume).await?;
+        let theirs = self.upstream.settings.sync(&self.link(), volume).await?;
+        // The lag behind a source that is a mirror itself is not known before this.
+        self.upstream.hear_of_chain(&self.link(), &theirs).await?;
         self.kept_from = slot.oldest.map(Position::from).unwrap_or_default();
         let (news, heard) = watch::channel(SlotNews::Kept {
             paused: slot.paused,
@@ -398,7 +433,8 @@ impl Follower {
             fence: None,
         });
         let (source, target) = (self.source.clone(), self.target.clone());
-        let slot = self.names.slot.clone();
+        let url = format!("{}/{}", target.url(), self.names.local);
+        let slot = (self.names.slot.clone(), url);
         let reports = report::run(source, target.as_ref(), volume, slot, cluster_id, news);
         tokio::select! {
             failed = self.replay(volume, heard) => failed,
@@ -420,6 +456,13 @@ impl Follower {
         let outcome = self.pump(volume, load, &mut news, &mut under_way).await;
         // What is proposed must be settled before anything else is: the next turn begins where the log does.
         OptionFuture::from(under_way).await;
+        let is_heard = self
+            .lag
+            .silence(Instant::now())
+            .is_some_and(|it| it <= CUT_OFF);
+        if is_heard && matches!(outcome, Err(Failed::Load(_))) {
+            self.overrun_at = Some(self.head(volume)?.0);
+        }
         outcome
     }
 
@@ -619,10 +662,13 @@ impl Follower {
         let silence = self.lag.silence(Instant::now());
         let is_heard = silence.is_some_and(|silence| silence <= CUT_OFF);
         let stalled = self.upstream.stalled();
-        if let Some(Stalled { doing, why }) =
-            stalled.filter(|it| it.doing != Doing::CutOff || !is_heard)
+        if let Some(Stalled {
+            doing,
+            obstacle,
+            why,
+        }) = stalled.filter(|it| it.doing != Doing::CutOff || !is_heard)
         {
-            self.say(doing, why);
+            self.say_because(doing, obstacle, why);
             return Ok(());
         }
         self.log_silence(!paused && silence.is_some_and(|silence| silence > CUT_OFF));
@@ -635,7 +681,7 @@ impl Follower {
             (true, _) => self.say(Doing::Paused, "by an operator at the source"),
             (false, Some(silence)) if silence > CUT_OFF => {
                 let why = format!("no contact with the source for {} s", silence.as_secs());
-                self.say(Doing::CutOff, why);
+                self.say_because(Doing::CutOff, MirrorObstacle::SourceUnreachable, why);
             }
             (false, _) if applied < self.kept_from => {
                 self.say(
@@ -684,6 +730,11 @@ impl Follower {
     }
 
     pub(crate) fn say(&mut self, doing: Doing, detail: impl Into<String>) {
+        self.say_because(doing, MirrorObstacle::Unspecified, detail);
+    }
+
+    fn say_because(&mut self, doing: Doing, obstacle: MirrorObstacle, detail: impl Into<String>) {
+        self.says.set_obstacle(obstacle);
         *self.upstream.doing.lock() = doing;
         doing.name().clone_into(&mut self.says.doing);
         self.says.detail = detail.into();
@@ -709,11 +760,13 @@ impl Follower {
         let age = self.lag.age(now).filter(|_| !is_left_behind);
         let age = age.unwrap_or_else(|| lag_estimate(time, clock()));
         self.says.lag_ms = millis(age);
+        self.says.applied = Some(applied.into());
         self.says.contact_ms = self.lag.contact(now).map(millis);
         self.says.source_nodes = self.source.learned();
         let heard = self.upstream.heard();
         (self.says.keepers, self.says.former_bucket) = (heard.keepers, heard.former_bucket);
         (self.says.lacks_writer, self.says.is_circular) = (heard.lacks_writer, heard.is_circular);
+        self.upstream.chain.lock().add_to(&mut self.says, now);
         self.target.publish(self.says.clone());
     }
 }

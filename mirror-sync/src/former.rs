@@ -89,6 +89,11 @@ async fn notify(
         caller_cluster: own,
         successor: Some(successor),
         epoch: head.epoch.0,
+        via: regions
+            .former_sources
+            .iter()
+            .map(|it| it.cluster_id)
+            .collect(),
     };
     let mut sent = link.ask(link.cluster.leave_source(notice.clone())).await;
     if sent

@@ -17,6 +17,7 @@
 //! - [`plan`]: frames of the changelog to proposals, pure; [`lag`]: how old what is applied is, pure
 
 pub mod bootstrap;
+mod chain;
 pub mod check;
 mod configured;
 pub mod copy;

@@ -36,12 +36,12 @@ pub(crate) struct Heard {
     pub(crate) at: Instant,
 }
 
-/// Reports until dropped.
+/// Reports until dropped. `url` is the mirror's META-URL with the volume's name.
 pub(crate) async fn run(
     source: Cluster,
     target: &dyn Target,
     volume: VolumeId,
-    slot: String,
+    (slot, url): (String, String),
     cluster_id: u32,
     news: watch::Sender<SlotNews>,
 ) {
@@ -49,7 +49,7 @@ pub(crate) async fn run(
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let Some((applied, _)) = target.head(volume) else {
+        let Some((applied, time)) = target.head(volume) else {
             continue;
         };
         let report = v1::SlotReport {
@@ -59,6 +59,8 @@ pub(crate) async fn run(
             complete: Some(target.complete(volume).into()),
             oldest: Some(target.oldest_in_use(volume).into()),
             cluster_id,
+            url: url.clone(),
+            applied_time: time.0,
             core_level: target.core_level(volume),
         };
         let heard = match source.report_slot(report).await {

@@ -6,7 +6,7 @@
 use futures::future::join_all;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::mirror::Doing;
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, MirrorObstacle};
 use meta_client::ClusterError;
 use meta_client::error::ErrorKind;
 
@@ -73,6 +73,7 @@ impl Upstream {
         let Some(theirs) = theirs else {
             return error.filter(|_| is_rejected).map(|error| Stalled {
                 doing: Doing::CutOff,
+                obstacle: MirrorObstacle::SourceUnreachable,
                 why: format!(
                     "the source does not respond, and another mirror may have been promoted: {}",
                     explain(error)
@@ -97,6 +98,7 @@ impl Upstream {
             } else {
                 Doing::Retrying
             },
+            obstacle: MirrorObstacle::Unspecified,
             why: format!("the source was {}; {cause}", demoted.reason),
         })
     }
@@ -220,6 +222,11 @@ impl Upstream {
             }
         };
         let why = format!("{url} was promoted; {next}");
-        Some(Stalled { doing, why })
+        let obstacle = MirrorObstacle::Unspecified;
+        Some(Stalled {
+            doing,
+            obstacle,
+            why,
+        })
     }
 }

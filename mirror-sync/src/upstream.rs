@@ -9,10 +9,11 @@ use std::time::Duration;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::lineage;
 use heliofs_proto::mirror::Doing;
-use heliofs_proto::v1::{self, MirrorState};
+use heliofs_proto::v1::{self, MirrorObstacle, MirrorState};
 use meta_client::ClusterError;
 use parking_lot::Mutex;
 
+use crate::chain::Chain;
 use crate::follow::Failed;
 use crate::record;
 use crate::settings::Settings;
@@ -30,7 +31,19 @@ const FLAGGED_GRACE: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq)]
 pub(crate) struct Stalled {
     pub(crate) doing: Doing,
+    pub(crate) obstacle: MirrorObstacle,
     pub(crate) why: String,
+}
+
+impl Stalled {
+    fn refused(obstacle: MirrorObstacle, why: String) -> Self {
+        let doing = Doing::Refused;
+        Self {
+            doing,
+            obstacle,
+            why,
+        }
+    }
 }
 
 /// What the source last said about the volume's other regions.
@@ -55,6 +68,7 @@ pub(crate) struct Upstream {
     configured_name: Option<String>,
     stalled: Mutex<Option<Stalled>>,
     heard: Mutex<Heard>,
+    pub(crate) chain: Mutex<Chain>,
     /// What the follower has last said of itself, for the source.
     pub(crate) doing: Mutex<Doing>,
 }
@@ -74,11 +88,12 @@ impl Upstream {
             configured_name,
             stalled: Mutex::default(),
             heard: Mutex::default(),
+            chain: Mutex::default(),
             doing: Mutex::new(Doing::Starting),
         }
     }
 
-    fn local(&self) -> Option<v1::Volume> {
+    pub(crate) fn local(&self) -> Option<v1::Volume> {
         let mut mirrors = self.target.mirrors().into_iter();
         mirrors.find(|volume| volume.name == self.name)
     }
@@ -129,6 +144,7 @@ impl Upstream {
         {
             *self.stalled.lock() = None;
             *self.heard.lock() = Heard::default();
+            *self.chain.lock() = Chain::default();
         }
         self.sources.set_current(&self.name, link.clone());
         Ok(link)
@@ -201,7 +217,9 @@ impl Upstream {
             caller: Some(caller),
             doing: self.doing.lock().name().to_owned(),
             bucket: Some(replica.map(|it| it.uuid).unwrap_or_default()),
+            downstream_epoch: self.target.regions(volume).downstream_epoch,
         };
+        self.hear_of_chain(source, theirs).await?;
         let asked = source.cluster.exchange(request);
         let response = source.ask(asked).await?.unwrap_or_default();
         let (head, _) = self.target.head(volume).unwrap_or_default();
@@ -270,7 +288,7 @@ impl Upstream {
                 continue;
             }
             let before = std::mem::replace(&mut *self.stalled.lock(), stalled.clone());
-            if let Some(Stalled { doing, why }) = stalled
+            if let Some(Stalled { doing, why, .. }) = stalled
                 && before.is_none_or(|it| it.doing != doing)
             {
                 tracing::warn!(volume = self.name, why, "the mirror is not up to date");
@@ -307,13 +325,17 @@ impl Upstream {
             Ok((theirs, silent)) => self.seek_successor(local, Some(&theirs), &silent).await,
             Err(failed) => {
                 tracing::debug!(volume = self.name, ?failed, "cannot poll the source");
-                self.look_for_moved_store().await;
+                tokio::join!(
+                    self.look_for_moved_store(),
+                    self.look_for_writer(local, source)
+                );
                 let stalled = self.seek_successor(local, None, &[]).await;
                 match failed {
-                    Failed::Refused(why) => Some(Stalled {
-                        doing: Doing::Refused,
-                        why,
-                    }),
+                    Failed::Blocked(MirrorObstacle::SourceUnreachable, _) => stalled,
+                    Failed::Blocked(obstacle, why) => Some(Stalled::refused(obstacle, why)),
+                    Failed::Refused(why) => {
+                        Some(Stalled::refused(MirrorObstacle::Unspecified, why))
+                    }
                     _ => stalled,
                 }
             }

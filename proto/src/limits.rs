@@ -91,6 +91,10 @@ pub const CORE_LEVEL_VIEWS: u32 = 17;
 #[doc(hidden)]
 pub const CORE_LEVEL_REPLACING: u32 = 17;
 
+/// From this feature version on, a mirror keeps the former locations of compacted data.
+#[doc(hidden)]
+pub const CORE_LEVEL_FORMER_LOCATIONS: u32 = 18;
+
 /// From this feature version on, the leader sets a volume's time back after a clock was ahead.
 #[doc(hidden)]
 pub const CORE_LEVEL_CLOCKS: u32 = 18;

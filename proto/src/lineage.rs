@@ -4,6 +4,7 @@
 //! They are the part of a volume's lineage that mounts and mirrors need too. The rules about
 //! markers are in `heliofs_backup::lineage`, which builds on these. This module is pure.
 
+mod slot;
 mod source;
 
 pub use self::source::{Mirrored, Source, is_circular, parting};

@@ -115,6 +115,9 @@ impl v1::MirrorStatus {
     #[doc(hidden)]
     pub fn lag(&self) -> Option<Duration> {
         let lag = self.lag_ms.max(self.contact_ms?);
+        if self.upstream.as_ref().is_some_and(|it| it.lag_ms.is_none()) {
+            return None;
+        }
         let is_measured = match self.doing() {
             Doing::Following | Doing::Paused | Doing::CutOff => true,
             Doing::Starting | Doing::Loading => false,

@@ -130,6 +130,25 @@ impl Bucket {
         }
     }
 
+    /// The bucket with a short deadline, and without the limits and metrics of its other users.
+    pub(super) fn for_probes(mut reach: Reach, uuid: &str) -> Self {
+        reach.options = StoreOptions {
+            deadline: Duration::from_secs(10),
+            attempt_timeout: Duration::from_secs(5),
+            ..StoreOptions::default()
+        };
+        Self::new(reach, uuid, Arc::new(Metrics::new("", None)))
+    }
+
+    /// What the store has said about the expiry of an object that was read, in its own words.
+    #[doc(hidden)]
+    pub fn announced_expiration(&self) -> Option<String> {
+        let way = self.reach.way();
+        way.shards
+            .iter()
+            .find_map(|it| it.client.expiration.get().cloned())
+    }
+
     /// Each of the volume's buckets by itself, as it is reached now. They show every object below
     /// their prefix, including those that belong to another shard.
     pub fn shards(&self) -> Vec<Self> {

@@ -36,6 +36,10 @@ pub(super) fn is_cause_of(error: &(dyn std::error::Error + 'static)) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct OfObject;
 
+/// Marks an object that a lifecycle rule will delete, with the store's date and rule.
+#[derive(Clone)]
+pub(super) struct Expiration(pub(super) String);
+
 /// Marks a listing from an Azure account with a hierarchical namespace.
 #[derive(Clone, Copy)]
 pub(super) struct Hierarchical;
@@ -78,6 +82,14 @@ impl Asked {
         if matches!(self, Self::Object) && status.is_success() {
             if !describes_object(response.headers()) {
                 return Err(foreign("not an object of the store"));
+            }
+            let expiration = response.headers().get("x-amz-expiration");
+            // S3 on Outposts sends the header without a date.
+            let text = expiration
+                .and_then(|it| it.to_str().ok())
+                .filter(|it| it.contains("expiry-date"));
+            if let Some(text) = text.map(str::to_owned) {
+                response.extensions_mut().insert(Expiration(text));
             }
             // `rclone serve s3` sends the range with status 200. The caller still checks which it is.
             if response.headers().contains_key(CONTENT_RANGE) {

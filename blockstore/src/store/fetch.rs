@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::buckets::Replica;
 use super::damage_log::DamageLog;
 use super::direct::ReadLately;
 use super::flights::{Flight, Flights, Landing, Run};
 use super::heads::{Head, Heads};
 use super::nearby::{Nearby, Origin};
 use super::prefetch::Prefetcher;
-use super::replica::Replica;
 use super::responses::Responses;
 use super::scans::Scans;
 use super::second::Second;
@@ -28,6 +28,7 @@ use crate::cache::PageKey;
 use crate::cache::disks::Disks;
 use crate::cache::memory::MemoryTier;
 use crate::object::Bucket;
+use crate::object::state::{BucketState, Role};
 use crate::segment::codec::FrameEncoder;
 use crate::segment::layout::PAGE_BYTES;
 use crate::segment::object::FrameEntry;
@@ -68,6 +69,7 @@ pub(super) enum Reuse {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) bucket: Bucket,
+    pub(super) bucket_state: Arc<BucketState>,
     /// Asked before the buckets.
     pub(super) nearby: Option<Arc<dyn Nearby>>,
     /// Asked after `nearby`, and before the buckets.
@@ -134,6 +136,7 @@ impl Shared {
             corrupt_logged: DamageLog::new(),
             mixed: AtomicBool::new(mixed || !encoder.is_plain()),
             encoder,
+            bucket_state: BucketState::new(Role::Own, &bucket),
             bucket,
             nearby: options.nearby.clone(),
             replica: ArcSwapOption::empty(),

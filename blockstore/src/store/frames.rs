@@ -33,7 +33,7 @@ impl Shared {
             let from = place(&run[0]).start;
             let to = run.iter().map(|entry| place(entry).end).max();
             let part = Part::Range(from..to.unwrap_or(from));
-            let together = match self.part_of_buckets(segment, part, 0).await {
+            let together = match self.part_of_buckets(segment, &part, 0, None).await {
                 Ok((bytes, _)) => Some(bytes),
                 Err(error) if error.kind() == Kind::Unavailable => {
                     frames.extend(run.iter().map(|_| Err(error.clone())));
@@ -73,7 +73,7 @@ impl Shared {
         let mut fault = (0, String::new());
         for attempt in 0..self.attempts() {
             let (bytes, _) = self
-                .part_of_buckets(segment, Part::Range(place(entry)), attempt)
+                .part_of_buckets(segment, &Part::Range(place(entry)), attempt, None)
                 .await?;
             match self.is_frame(entry, &bytes) {
                 Ok(()) => return Ok(bytes),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::SegmentId;
 
+use super::buckets::Replica;
 use super::fetch::Shared;
 use super::warmup::Action;
 use crate::object::Bucket;
@@ -137,7 +138,7 @@ impl Shared {
         if attempt > 0 {
             let first_was_near = nearby.is_some() || self.replica.load().is_some();
             let attempt = attempt - u32::from(first_was_near);
-            return self.part_as_stored(segment, part, attempt).await;
+            return self.part_as_stored(segment, part, attempt, None).await;
         }
         let Some(nearby) = nearby else {
             return self.part_of_nearest_bucket(segment, part).await;
@@ -161,11 +162,9 @@ impl Shared {
         segment: SegmentId,
         part: Part,
     ) -> Result<(Bytes, Origin), StoreError> {
-        let Some(replica) = self.replica.load_full() else {
-            return self.part_as_stored(segment, part, 0).await;
-        };
-        let stored = Box::pin(self.part_as_stored(segment, part.clone(), 0));
-        replica.get_or(segment, &part, stored).await
+        let replica = self.replica.load_full();
+        self.part_as_stored(segment, part, 0, replica.as_deref())
+            .await
     }
 
     /// A part of an object from where it is durable: a bucket, or the caches that have yet to upload it.
@@ -174,11 +173,12 @@ impl Shared {
         segment: SegmentId,
         part: Part,
         attempt: u32,
+        replica: Option<&Replica>,
     ) -> Result<(Bytes, Origin), StoreError> {
         let (begun, mut attempts, mut settled) = (Instant::now(), 0, false);
         loop {
             attempts += 1;
-            let answer = self.part_of_buckets(segment, part.clone(), attempt).await;
+            let answer = self.part_of_buckets(segment, &part, attempt, replica).await;
             let (Err(error), Some(nearby), false) = (&answer, &self.nearby, settled) else {
                 return answer;
             };

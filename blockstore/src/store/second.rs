@@ -3,7 +3,6 @@
 //! Whoever opens the store is told what reads find out: objects that they brought and that may become the copy, and objects
 //! that the own bucket was believed to hold.
 
-use std::future::Future;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +14,10 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::fetch::Shared;
-use super::nearby::{Origin, Part};
+use super::nearby::Part;
+use crate::StoreError;
 use crate::object::Bucket;
-use crate::{Kind, StoreError};
+use crate::object::state::{BucketState, Role};
 
 /// Segments that are known to be in the second bucket only.
 const ELSEWHERE_MAX: usize = 1 << 16;
@@ -28,9 +27,6 @@ const ELSEWHERE_FOR: Duration = Duration::from_secs(30);
 
 /// Whole objects that reads brought, kept for the next reads of the same: bytes, about.
 const PULLED_BYTES: u64 = 64 << 20;
-
-/// The bucket that should have it has this long, and a second more for each MiB, before the other one is asked, too.
-const PATIENCE: Duration = Duration::from_secs(3);
 
 /// News that wait; more are dropped: the copy is made without them.
 const NEWS_MAX: usize = 1024;
@@ -65,6 +61,7 @@ pub enum CopyNews {
 #[derive(Debug)]
 pub(super) struct Second {
     bucket: Bucket,
+    pub(super) state: Arc<BucketState>,
     elsewhere: Mutex<LruCache<SegmentId, Instant>>,
     pulled: Mutex<LruCache<SegmentId, Arc<OnceCell<Bytes>>>>,
     news: mpsc::Sender<CopyNews>,
@@ -82,6 +79,7 @@ impl Second {
         let kept = (PULLED_BYTES / segment_bytes.max(1)).clamp(1, 1024) as usize;
         let size = |entries: usize| NonZeroUsize::new(entries).expect("at least 1");
         let second = Self {
+            state: BucketState::new(Role::Source, &bucket),
             bucket,
             elsewhere: Mutex::new(LruCache::new(size(ELSEWHERE_MAX))),
             pulled: Mutex::new(LruCache::new(size(kept))),
@@ -113,7 +111,7 @@ impl Second {
         self.pulled.lock().pop(&segment);
     }
 
-    fn is_elsewhere(&self, segment: SegmentId) -> bool {
+    pub(super) fn is_elsewhere(&self, segment: SegmentId) -> bool {
         let mut elsewhere = self.elsewhere.lock();
         match elsewhere.get(&segment) {
             Some(until) if *until > Instant::now() => true,
@@ -150,9 +148,15 @@ impl Second {
         !self.news.is_closed()
     }
 
-    async fn get(&self, segment: SegmentId, part: &Part) -> Result<Bytes, StoreError> {
+    /// `may_copy`: the own bucket is up.
+    pub(super) async fn get(
+        &self,
+        segment: SegmentId,
+        part: &Part,
+        may_copy: bool,
+    ) -> Result<Bytes, StoreError> {
         let name = segment.object_name();
-        if !self.copies() {
+        if !may_copy || !self.copies() {
             return self.counted(part.get(&self.bucket, &name).await);
         }
         let cell = {
@@ -206,101 +210,4 @@ impl Second {
     pub(super) fn forget(&self, segment: SegmentId) {
         self.pulled.lock().pop(&segment);
     }
-}
-
-/// What to say when neither bucket gave an answer. What the own bucket was believed to hold and does not have is gone, as far as
-/// can be told: whoever reads asks where the data is now.
-fn both(own: StoreError, second: StoreError, elsewhere: bool) -> StoreError {
-    match own.kind() {
-        Kind::NotFound if elsewhere => second,
-        _ => own,
-    }
-}
-
-/// How the one that was asked first, and the other, answered; `None`: it was not waited for.
-type Answers<T> = (Option<Result<T, StoreError>>, Option<Result<T, StoreError>>);
-
-/// See [`PATIENCE`].
-pub(super) fn patience(part: &Part) -> Duration {
-    PATIENCE + Duration::from_secs(part.length() >> 20)
-}
-
-/// Asks `first`; when it fails, or after `patience`, `then` too. Ends with the first good answer.
-pub(super) async fn ask<T>(
-    first: impl Future<Output = Result<T, StoreError>>,
-    then: impl Future<Output = Result<T, StoreError>>,
-    patience: Duration,
-) -> Answers<T> {
-    tokio::pin!(first, then);
-    match tokio::time::timeout(patience, &mut first).await {
-        Ok(Ok(bytes)) => return (Some(Ok(bytes)), None),
-        Ok(Err(error)) => return (Some(Err(error)), Some(then.await)),
-        Err(_) => {}
-    }
-    tokio::select! {
-        answer = &mut first => match answer {
-            Ok(bytes) => (Some(Ok(bytes)), None),
-            Err(error) => (Some(Err(error)), Some(then.await)),
-        },
-        answer = &mut then => match answer {
-            Ok(bytes) => (None, Some(Ok(bytes))),
-            Err(error) => (Some(first.await), Some(Err(error))),
-        },
-    }
-}
-
-impl Shared {
-    /// A part of an object, from the bucket that has it; `attempt` counts from 0, and every other one asks the other bucket
-    /// first: bytes that failed verification are asked for elsewhere.
-    pub(super) async fn part_of_buckets(
-        &self,
-        segment: SegmentId,
-        part: Part,
-        attempt: u32,
-    ) -> Result<(Bytes, Origin), StoreError> {
-        let name = segment.object_name();
-        let asked = Instant::now();
-        let own = || part.get(&self.bucket, &name);
-        let Some(second) = &self.second else {
-            return Ok((own().await?, Origin::Own));
-        };
-        let elsewhere = second.is_elsewhere(segment);
-        let patience = patience(&part);
-        if elsewhere != (attempt % 2 == 1) {
-            let (there, here) = ask(second.get(segment, &part), own(), patience).await;
-            return match (there, here) {
-                (Some(Ok(bytes)), _) => Ok((bytes, Origin::Second)),
-                (_, Some(Ok(bytes))) => {
-                    second.note_here(segment);
-                    Ok((bytes, Origin::Own))
-                }
-                (Some(Err(failed)), Some(Err(error))) => Err(both(error, failed, elsewhere)),
-                (Some(Err(error)), None) | (None, Some(Err(error))) => Err(error),
-                (None, None) => Err(nobody()),
-            };
-        }
-        let (here, there) = ask(own(), second.get(segment, &part), patience).await;
-        match (here, there) {
-            (Some(Ok(bytes)), _) => Ok((bytes, Origin::Own)),
-            (here, Some(Ok(bytes))) => {
-                let gone = matches!(&here, Some(Err(error)) if error.kind() == Kind::NotFound);
-                if gone && !elsewhere {
-                    second.tell(CopyNews::Lost {
-                        segment,
-                        replace: false,
-                        asked,
-                    });
-                }
-                Ok((bytes, Origin::Second))
-            }
-            (Some(Err(error)), Some(Err(failed))) => Err(both(error, failed, elsewhere)),
-            (Some(Err(error)), None) | (None, Some(Err(error))) => Err(error),
-            (None, None) => Err(nobody()),
-        }
-    }
-}
-
-/// [`ask`] ends with an answer of one at least.
-pub(super) fn nobody() -> StoreError {
-    StoreError::Invalid("neither bucket was tried".to_owned())
 }

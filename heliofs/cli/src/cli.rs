@@ -189,6 +189,9 @@ pub(crate) fn run(cli: Cli) -> Outcome {
                 .while_("guard the mount");
         }
         _ if json => log::start(Role::Json, verbose, None)?,
+        Command::Mirror(commands::mirror::Command::Worker(_)) => {
+            log::start(Role::Worker, verbose, None)?;
+        }
         _ => log::start(Role::Command, verbose, None)?,
     }
     match command {

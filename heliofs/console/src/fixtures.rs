@@ -52,6 +52,7 @@ pub(crate) fn backup(age: u64) -> Backup {
         retained_bytes: 3 << 30,
         verification: None,
         problem: None,
+        is_full: false,
     }
 }
 

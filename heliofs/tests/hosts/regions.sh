@@ -98,7 +98,16 @@ check_reboots_and_promotion() {
     restart 10.2.0.9
     as east mirror wait helio://10.2.0.1/photos "$(as west mirror token helio://10.1.0.1/photos)" --data --timeout 120s
     on 10.2.0.9 cmp /photos/data "$WORK/shared/data"
-    as east mirror promote helio://10.2.0.1/photos --source-token-file "$SECRETS/west.token"
+    as east mirror promote helio://10.2.0.1/photos --dry-run --source-token-file "$SECRETS/west.token"
+
+    local host
+    for host in 10.1.0.{1,2,3}; do on "$host" systemctl stop heliofs-meta@node; done
+    as east mirror promote helio://10.2.0.1/photos --force --i-know-the-source-is-dead
+    for host in 10.{1,2}.0.9; do await on "$host" "echo $host >/photos/$host && sync /photos/$host"; done
+    on 10.1.0.9 grep 10.2.0.9 /photos/10.2.0.9
+    on 10.2.0.9 grep 10.1.0.9 /photos/10.1.0.9
+    for host in 10.1.0.{1,2,3}; do on "$host" systemctl start --no-block heliofs-meta@node; done
+    await as west admin list token helio://10.1.0.1
     as east fsck helio://10.2.0.1/photos --level data
 }
 

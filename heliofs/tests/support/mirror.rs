@@ -269,3 +269,30 @@ pub fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
     }
     found
 }
+
+pub const FORCE: [&str; 2] = ["--force", "--i-know-the-source-is-dead"];
+
+pub fn promote(mirror: &Cluster, flags: &[&str]) -> Ran {
+    let url = mirror.volume_url(VOLUME);
+    mirror.run(&[&["mirror", "promote", &url], flags].concat())
+}
+
+/// Runs a worker until nothing is pending.
+pub fn copy_all(mirror: &Cluster) {
+    let url = mirror.volume_url(VOLUME);
+    mirror.run(&["mirror", "worker", &url, "--once"]).success();
+}
+
+/// Waits until `status` has a problem of this kind that contains `text`, and returns it as JSON.
+pub fn wait_for_problem(cluster: &Cluster, kind: &str, text: &str) -> String {
+    wait_for(text, Duration::from_secs(120), || {
+        let status = cluster.run(&["status", &cluster.url(), "--json"]).json();
+        let problems = status["problems"].as_array()?.iter();
+        let mut problems = problems
+            .filter(|it| it["kind"] == kind)
+            .map(Value::to_string);
+        problems
+            .find(|it| it.contains(text))
+            .filter(|_| status["healthy"] == false)
+    })
+}

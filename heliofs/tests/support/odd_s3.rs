@@ -54,6 +54,8 @@ pub enum Habit {
     RangesAs200,
     /// The whole object comes in the place of a range.
     IgnoresRanges,
+    /// A lifecycle rule expires all objects.
+    Lifecycle,
 }
 
 type Gate = Box<dyn Fn(&Request, bool) -> Option<(u16, &'static str)> + Send>;
@@ -315,6 +317,10 @@ impl State {
                 "GET" | "HEAD" => match objects.get(&path) {
                     None if has(Habit::NoListing) => Answer::refusal(403, "AccessDenied"),
                     None => Answer::refusal(404, "NoSuchKey"),
+                    Some(bytes) if has(Habit::Lifecycle) => read(request, bytes, &habits).header(
+                        "x-amz-expiration",
+                        "expiry-date=\"Fri, 01 Jan 2100 00:00:00 GMT\", rule-id=\"old-data\"",
+                    ),
                     Some(bytes) => versioned(read(request, bytes, &habits)),
                 },
                 "PUT" if has(Habit::Lock) && !has_checksum(request) => {

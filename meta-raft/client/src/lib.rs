@@ -21,6 +21,8 @@ pub mod error;
 mod evict;
 mod failover;
 pub mod health;
+#[doc(hidden)]
+pub mod lineage;
 mod mirror;
 pub mod regions;
 pub mod session;

@@ -28,7 +28,7 @@ pub use deferring::{holds, may_defer, passed_over};
 pub use dir::{Child, children, lookup, read_dir, walk, walk_below};
 pub use inline::{find_inline, list_inline, read_inline};
 pub use inode::{enclosure, get_attr, get_version, get_xattr, list_xattr, read_link};
-pub use moved::displacing_segments;
+pub use moved::{displacing_segments, replacing_segments};
 pub use objects::{Listed, find, list_keys};
 pub use quota::{quota_room, quotas};
 pub use segments::{Claim, Placed, claim, extents_of, segments};

@@ -2,8 +2,8 @@
 //!
 //! - [`reign`]: runs all of them in each term
 //! - [`slots`]: gives up what is kept for mirrors that are too far behind
-//! - `copies`: finds what a region's own bucket lacks
-//! - `kept`: restores the inline data that a promoted mirror has kept
+//! - `copies`: finds what a region's own bucket lacks, and notes when copying stalls
+//! - `kept`: restores the inline data and the locations that a promoted mirror has kept
 //! - [`pins`]: moves forward what is shown of a region's own bucket
 //! - [`trash`]: removes hours of the trash that are over; [`trash_names`]: notes there what its entries can't hold
 //! - [`room`]: stops what grows before the metadata's disks are full

@@ -17,6 +17,7 @@ mod health;
 mod holds;
 mod inherit;
 mod inspect;
+mod lineage;
 mod loads;
 mod meta_stores;
 pub mod mirrors;
@@ -33,6 +34,7 @@ use heliofs_proto::v1::changelog_server::ChangelogServer;
 use heliofs_proto::v1::clients_server::ClientsServer;
 use heliofs_proto::v1::clock_server::ClockServer;
 use heliofs_proto::v1::health_server::HealthServer;
+use heliofs_proto::v1::lineage_server::LineageServer;
 use heliofs_proto::v1::regions_server::RegionsServer;
 use heliofs_proto::v1::sessions_server::SessionsServer;
 pub use meta_leader::status;
@@ -106,6 +108,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         .spawn_boxed(admin.clone().keep_meta_stores(node.cancel.clone()));
     let clients = ClientsServer::new(admin.clone());
     let clock = ClockServer::new(admin.clone());
+    let lineage = LineageServer::new(admin.clone());
     let regions = RegionsServer::new(admin.clone());
     let backups = BackupsServer::new(backups::BackupService {
         admin: admin.clone(),
@@ -126,6 +129,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         .add_service(Guarded::new(clients, authority()))
         .add_service(Guarded::new(clock, authority()))
         .add_service(Guarded::new(health, authority()))
+        .add_service(Guarded::new(lineage, authority()).accepting_origins(node.state.clone()))
         .add_service(Guarded::new(regions, authority()))
         .add_service(Guarded::new(follow, authority()));
     (routes, shown)

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::VolumeId;
+use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::limits::MIRROR_SILENT_AFTER;
 use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1;
@@ -26,6 +26,8 @@ pub struct MirrorBoard {
     announced: Arc<Mutex<BTreeMap<VolumeId, BTreeMap<u32, Announced>>>>,
     /// The former sources that still respond with the bucket that a promoted volume reads from.
     former_keepers: Arc<Mutex<BTreeMap<VolumeId, v1::BucketKeeper>>>,
+    /// For volumes with pending objects: their complete position, and since when it has stood still.
+    copying: Arc<Mutex<BTreeMap<VolumeId, (Position, Instant)>>>,
 }
 
 /// What a mirror has said about itself.
@@ -131,6 +133,21 @@ impl MirrorBoard {
         self.former_keepers.lock().get(&volume).cloned()
     }
 
+    /// Notes the complete position of a volume, or with `None` that no object is pending.
+    pub(crate) fn note_copying(&self, volume: VolumeId, complete: Option<Position>) {
+        let mut all = self.copying.lock();
+        match complete {
+            None => drop(all.remove(&volume)),
+            Some(complete) if all.get(&volume).is_some_and(|it| it.0 == complete) => {}
+            Some(complete) => drop(all.insert(volume, (complete, Instant::now()))),
+        }
+    }
+
+    pub(crate) fn copy_stalled(&self, volume: VolumeId) -> Duration {
+        let since = self.copying.lock().get(&volume).map(|it| it.1);
+        since.map_or(Duration::ZERO, |it| it.elapsed())
+    }
+
     /// Where followers on this node must stop for a moment.
     pub fn holds(&self) -> &ReplayHolds {
         &self.holds
@@ -142,5 +159,6 @@ impl MirrorBoard {
         self.unmirrored.lock().clear();
         self.announced.lock().clear();
         self.former_keepers.lock().clear();
+        self.copying.lock().clear();
     }
 }

@@ -517,6 +517,9 @@ fn open_stores(config: &NodeConfig) -> Result<(LogStore, State), OpenError> {
         state_exists,
         &config.seal,
     )?;
+    if let Err(error) = log.fit_write_buffer(config.log.bytes_max) {
+        tracing::warn!(%error, "cannot reduce the log's write buffer");
+    }
     let state = State::open_sealed(&config.data_dir, &config.cache, &config.seal)?;
     Ok((log, state))
 }

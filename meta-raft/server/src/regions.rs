@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use heliofs_proto::ids::VolumeId;
+use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::limits::MIRROR_SILENT_AFTER;
 use heliofs_proto::{lineage, v1};
 use meta_leader::clock::now;
 
 use crate::NodeContext;
 use crate::levels::{self, PRODUCTION_SAFETY};
+use crate::mirrors::MirrorBoard;
 use crate::sessions::Context;
+use crate::store::State;
 
 /// A node that takes longer may be of an earlier release.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,6 +34,44 @@ pub async fn may_record(node: &NodeContext) -> bool {
         matches!(status, Ok(Ok(it)) if it.node == member.id.0 && it.item_level_max >= PRODUCTION_SAFETY)
     });
     !join_all(asked).await.contains(&false)
+}
+
+/// The position after which the source's bucket may lack objects, because the source copies them
+/// itself. `None`: it has all of them.
+pub(crate) fn source_complete(
+    state: &State,
+    board: &MirrorBoard,
+    volume: VolumeId,
+) -> Option<Position> {
+    state.mirror(volume).filter(|it| !it.was_handed_over())?;
+    let heard = board.status(volume).and_then(|it| it.source_complete);
+    let unheard = || (!state.regions(volume).upstream.is_empty()).then_some(Position::START);
+    heard.map(Position::from).or_else(unheard)
+}
+
+/// The newest position whose objects are all in the bucket that this region reads first.
+#[doc(hidden)]
+pub fn complete(state: &State, board: &MirrorBoard, volume: VolumeId) -> std::io::Result<Position> {
+    let own = state.complete(volume)?;
+    let shared = source_complete(state, board, volume).filter(|_| !state.is_dual(volume));
+    Ok(shared.map_or(own, |it| it.min(own)))
+}
+
+/// The volume's mirrors, for a recovery to ask.
+#[doc(hidden)]
+pub fn mirrors(state: &State, board: &MirrorBoard, volume: VolumeId) -> Vec<v1::RegionAddress> {
+    let slots = state
+        .slots(volume)
+        .into_iter()
+        .filter(|it| it.cluster_id != 0);
+    let each = slots.map(|slot| v1::RegionAddress {
+        cluster_id: slot.cluster_id,
+        // Earlier releases report no address with their position.
+        url: board
+            .announced(volume, slot.cluster_id)
+            .map_or(slot.url, |it| it.url),
+    });
+    each.collect()
 }
 
 /// Whether the slot's mirror has stopped reporting.

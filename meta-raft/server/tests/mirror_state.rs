@@ -753,6 +753,7 @@ fn slots_keep_what_they_need_until_they_are_given_up() {
             oldest: Some(position.into()),
             cluster_id: 5,
             core_level: 0,
+            ..Default::default()
         })
     };
     let later = source.region.head();

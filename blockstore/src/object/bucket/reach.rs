@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use heliofs_proto::v1::StorageConfig;
+use heliofs_proto::v1::{FormerBucket, StorageConfig};
 use object_store::path::Path;
 
 use crate::object::backend::layout;
@@ -103,6 +103,15 @@ impl Reach {
     /// requests wait for it, and fail because of `why`.
     pub fn leave(&self, why: &str) {
         self.way.load().closed.get_or_init(|| why.to_owned());
+    }
+
+    /// The address of the first shard, without a query, which may be a SAS token.
+    pub(in crate::object) fn address(&self) -> String {
+        let way = self.way.load();
+        let config = way.shards[0].client.config();
+        config
+            .map(|it| FormerBucket::of(it).address)
+            .unwrap_or_default()
     }
 
     pub(super) fn way(&self) -> Arc<Way> {

@@ -19,6 +19,8 @@ pub(in crate::object) struct Client {
     /// What it was opened from, or `None` if the caller supplied the store.
     source: Option<(StorageConfig, StoreOptions)>,
     lacks_conditions: AtomicBool,
+    /// The first `x-amz-expiration` of an object that was read.
+    pub(in crate::object) expiration: OnceLock<String>,
 }
 
 // The configuration has the secret key.
@@ -47,7 +49,12 @@ impl Client {
             backend: ArcSwap::from_pointee(backend),
             source,
             lacks_conditions: AtomicBool::new(false),
+            expiration: OnceLock::new(),
         })
+    }
+
+    pub(in crate::object) fn config(&self) -> Option<&StorageConfig> {
+        self.source.as_ref().map(|(config, _)| config)
     }
 
     pub(in crate::object) fn backend(&self) -> Arc<Backend> {

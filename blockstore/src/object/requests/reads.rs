@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::{Object, Pending, Requests, Target, temporary};
 use crate::StoreError;
 use crate::object::fault::{Fault, as_error, classify};
-use crate::object::foreign::{self, OfObject};
+use crate::object::foreign::{self, Expiration, OfObject};
 use crate::object::{body, link::Link};
 
 /// A slow request is hedged one second later for this many bytes of its length.
@@ -125,7 +125,11 @@ impl Requests {
 async fn send(object: &Object, mut options: GetOptions) -> object_store::Result<GetResult> {
     options.extensions.insert(OfObject);
     let backend = object.client.backend();
-    backend.store.get_opts(&object.path, options).await
+    let found = backend.store.get_opts(&object.path, options).await?;
+    if let Some(Expiration(text)) = found.extensions.get() {
+        object.client.expiration.get_or_init(|| text.clone());
+    }
+    Ok(found)
 }
 
 async fn head_once(object: &Object) -> Result<Option<GetResult>, StoreError> {

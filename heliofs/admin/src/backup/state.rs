@@ -100,6 +100,9 @@ pub struct BackupInfo {
     pub state: State,
     /// Why the backup is not being written.
     pub problem: Option<String>,
+    /// Whether that is a lack of free space.
+    #[serde(skip)]
+    pub(crate) is_full: bool,
     /// The bucket that has the backup, or would have it.
     pub bucket: String,
     /// Whether that is not the volume's own bucket.
@@ -150,6 +153,7 @@ impl From<v1::BackupStatus> for BackupInfo {
             volume: status.volume,
             state,
             problem,
+            is_full: progress.is_full,
             separate_bucket: store.is_some(),
             bucket: store.map_or(status.own_bucket, |store| store.bucket),
             retention_seconds: settings.retention_seconds,

@@ -52,8 +52,25 @@ type Entry = Arc<tokio::sync::Mutex<Option<Checked>>>;
 struct Checked {
     storage: StorageConfig,
     began: Instant,
+    finding: Finding,
+}
+
+#[derive(Clone, Default)]
+struct Finding {
     outcome: Outcome,
     detail: String,
+    /// See [`BucketCheck::expiration`].
+    expiration: String,
+}
+
+impl From<(Outcome, String)> for Finding {
+    fn from((outcome, detail): (Outcome, String)) -> Self {
+        Self {
+            outcome,
+            detail,
+            expiration: String::new(),
+        }
+    }
 }
 
 impl Default for Checker {
@@ -70,8 +87,12 @@ impl Check for Checker {
         Box::pin(async move {
             let checked =
                 tokio::time::timeout(BUCKET_CHECKS_WITHIN, self.outcome(&wanted, age_max));
-            let late = |_| (Outcome::Unknown, "the check timed out".to_owned());
-            let (outcome, detail) = checked.await.unwrap_or_else(late);
+            let late = |_| (Outcome::Unknown, "the check timed out".to_owned()).into();
+            let Finding {
+                outcome,
+                detail,
+                expiration,
+            } = checked.await.unwrap_or_else(late);
             let storage = wanted.storage;
             let read_only = storage.read_only_credentials.unwrap_or_default();
             BucketCheck {
@@ -80,6 +101,7 @@ impl Check for Checker {
                 bucket: text::redact(&storage.bucket),
                 outcome: outcome.into(),
                 detail: text::sentence(&detail),
+                expiration,
                 credentials_expire: expiry(&storage.secret_key).unwrap_or(0),
                 read_only_credentials_expire: expiry(&read_only.secret_key).unwrap_or(0),
             }
@@ -88,7 +110,7 @@ impl Check for Checker {
 }
 
 impl Checker {
-    async fn outcome(&self, wanted: &Wanted, age_max: Duration) -> (Outcome, String) {
+    async fn outcome(&self, wanted: &Wanted, age_max: Duration) -> Finding {
         let (asked, storage) = (Instant::now(), &wanted.storage);
         let key = (wanted.volume.id, wanted.role);
         let entry = Arc::clone(self.latest.lock().entry(key).or_default());
@@ -98,34 +120,37 @@ impl Checker {
             .as_ref()
             .filter(|it| it.storage.bucket == storage.bucket)
         {
-            before = latest.outcome;
+            before = latest.finding.outcome;
             let reuse = if before == Outcome::Unknown {
                 UNKNOWN_REUSE
             } else {
                 age_max
             };
             if latest.storage == *storage && asked.duration_since(latest.began) <= reuse {
-                return (before, latest.detail.clone());
+                return latest.finding.clone();
             }
         }
         let _turn = self.turns.acquire().await.expect("it is never closed");
         let began = Instant::now();
-        let (outcome, detail) = match probe(wanted, before).await {
-            Ok(()) => (Outcome::Usable, String::new()),
-            Err(failure) => failure,
+        let finding = match probe(wanted, before).await {
+            Ok(bucket) => Finding {
+                outcome: Outcome::Usable,
+                detail: String::new(),
+                expiration: bucket.announced_expiration().unwrap_or_default(),
+            },
+            Err(failure) => failure.into(),
         };
         *latest = Some(Checked {
             storage: storage.clone(),
             began,
-            outcome,
-            detail: detail.clone(),
+            finding: finding.clone(),
         });
-        (outcome, detail)
+        finding
     }
 }
 
 /// Reads the volume's marker in each shard. `before` is the outcome of the previous check.
-async fn probe(wanted: &Wanted, before: Outcome) -> Result<(), (Outcome, String)> {
+async fn probe(wanted: &Wanted, before: Outcome) -> Result<Bucket, (Outcome, String)> {
     let (storage, prefix) = (
         wanted.storage.clone(),
         lookup::prefix(&wanted.volume).to_owned(),
@@ -146,7 +171,7 @@ async fn probe(wanted: &Wanted, before: Outcome) -> Result<(), (Outcome, String)
     // Test writes cost money and leave versions behind, so they need a reason.
     let is_written = wanted.volume.mirror.is_none() && !storage.write_withheld;
     if !is_written || !wanted.doubts_writes && before != Outcome::Unwritable {
-        return Ok(());
+        return Ok(bucket);
     }
     match bucket.check_writes().await {
         // Uploads work with credentials that may not delete.
@@ -154,8 +179,8 @@ async fn probe(wanted: &Wanted, before: Outcome) -> Result<(), (Outcome, String)
         | Err(StoreError::Denied {
             operation: "delete",
             ..
-        }) => Ok(()),
-        Err(StoreError::Denied { .. }) if !uses_stored_credentials(storage) => Ok(()),
+        }) => Ok(bucket),
+        Err(StoreError::Denied { .. }) if !uses_stored_credentials(storage) => Ok(bucket),
         Err(error) => Err((Outcome::Unwritable, error.to_string())),
     }
 }

@@ -284,7 +284,11 @@ impl<X> Mirror<'_, X> {
         let Some(status) = &self.volume.replication else {
             return (Level::Unknown, "not visible");
         };
-        let is_late = self.volume.lag().is_some_and(|lag| lag > LAG_MAX);
+        let is_late = self.volume.lag().is_some_and(|lag| lag > LAG_MAX)
+            || status
+                .upstream
+                .as_ref()
+                .is_some_and(|it| !it.doing.is_empty());
         match status.doing() {
             _ if self.of.state() == MirrorState::Stopped => (Level::Critical, "stopped"),
             Doing::Following if is_late => (Level::Warning, "behind"),

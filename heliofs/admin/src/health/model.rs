@@ -226,6 +226,8 @@ pub struct Backup {
     /// When it was last verified, and the error if that failed.
     pub verification: Option<(SystemTime, Option<String>)>,
     pub problem: Option<String>,
+    /// The problem is that its bucket has no free space.
+    pub is_full: bool,
 }
 
 /// A replication slot, which is how a source knows of a mirror.

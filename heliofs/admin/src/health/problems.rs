@@ -3,17 +3,16 @@
 //! These rules use no I/O and no clock.
 
 mod buckets;
+mod mirrors;
 mod times;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use blockstore::StoreError;
 use heliofs_backup::lineage::Standing;
 use heliofs_proto::limits::MIRROR_SILENT_AFTER;
-use heliofs_proto::mirror::Doing;
-use heliofs_proto::v1::{self, MirrorState, QuotaKind};
+use heliofs_proto::v1::QuotaKind;
 
 use crate::health::deployment::{Deployment, Mirror, Region};
 use crate::health::model::{BackupState, Client, Node, Reach, Volume, share};
@@ -22,7 +21,6 @@ use crate::health::{Command, Level, Problem, Subject, text};
 const ENTRIES_BEHIND_MAX: u64 = 10_000;
 const NODE_SILENT_MAX_MS: u64 = 5000;
 const CLIENT_SILENT_MAX_MS: u64 = 10_000;
-const COMPARISON_OVERDUE: Duration = Duration::from_secs(6 * 3600);
 pub const UNFLUSHED_MAX: Duration = Duration::from_secs(120);
 pub const RECOVERY_POINT_MAX: Duration = Duration::from_secs(15 * 60);
 
@@ -100,10 +98,10 @@ pub fn find<X>(all: &Deployment<X>) -> Vec<Problem> {
             if let Some(status) = &volume.replication {
                 if let Some(mirror) = all.mirror(region, volume) {
                     list.subject = Subject::Mirror;
-                    replication(&mut list, &mirror, status);
-                    comparison(&mut list, &mirror, status, now);
+                    mirrors::replication(&mut list, &mirror, status);
+                    mirrors::comparison(&mut list, &mirror, status, now);
                 }
-                copies(&mut list, region, volume, status);
+                mirrors::copies(&mut list, region, volume, status);
             }
         }
         list.subject = Subject::Client;
@@ -466,7 +464,7 @@ fn backup(list: &mut List, region: &Region, volume: &Volume) {
         problem
             .detail(text::sentence(why))
             .run("See why", format!("backup status {meta}"));
-        if StoreError::tells_of_no_space(why) {
+        if backup.is_full {
             problem.detail += " Removing files frees no space meanwhile, because the backup retains the \
                                data of the last moment that it can restore.";
             problem.run(
@@ -533,181 +531,6 @@ fn slots(list: &mut List, region: &Region, volume: &Volume) {
                 .detail(format!("Its mirror last reported {silence} ago. The slot retains log and deleted objects."))
                 .run("If the mirror is gone for good", delete);
         }
-    }
-}
-
-fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
-    let (level, state) = mirror.state();
-    let (name, meta) = (&mirror.volume.name, mirror.region.meta_of(mirror.volume));
-    let (place, source) = (&mirror.region.name, mirror.source_name());
-    let no_writer = || format!("No region accepts writes to {name}");
-    if status.is_circular && level != Level::Unknown {
-        list.add(Level::Critical, "no-writer", no_writer())
-            .detail(format!("{place} and {source} are mirrors of each other."))
-            .run(
-                "Make this one the source",
-                format!("mirror promote {meta} --force --i-know-the-source-is-dead"),
-            );
-        return;
-    }
-    if level == Level::Ok && status.lacks_writer {
-        list.add(Level::Critical, "no-writer", no_writer())
-            .detail(format!(
-                "{source} has handed it over, and that promotion has not finished."
-            ))
-            .run(
-                "If it was meant for this mirror, finish it",
-                format!("mirror promote {meta}"),
-            );
-    }
-    if matches!(level, Level::Ok | Level::Unknown) {
-        return;
-    }
-    let doing = match mirror.of.state() {
-        MirrorState::Stopped => Doing::Stopped,
-        _ => status.doing(),
-    };
-    let source_meta = match (
-        mirror.source,
-        mirror.of.source.parse::<meta_client::MetaUrl>(),
-    ) {
-        (Some(source), _) => source.meta(),
-        (None, Ok(url)) => text::quote(&format!("helio://{}", url.peers.join(","))),
-        (None, Err(_)) => "SOURCE".to_owned(),
-    };
-    let title = match doing {
-        Doing::CutOff => format!("The mirror of {name} in {place} is partitioned from {source}"),
-        Doing::Refused => format!("The mirror of {name} in {place} cannot follow {source}"),
-        Doing::Upgrade => format!("The mirror of {name} in {place} needs an upgrade"),
-        _ => format!("The mirror of {name} in {place} is {state}"),
-    };
-    let why = match status.detail.as_str() {
-        "" => text::sentence(&mirror.of.reason),
-        detail => text::sentence(detail),
-    };
-    let lag = match mirror.volume.lag() {
-        Some(lag) => format!("Its lag is {}.", text::span(lag)),
-        None => "Its lag is unknown.".to_owned(),
-    };
-    let problem = list.add(level, "mirror", title);
-    problem.detail(format!("{why} {lag}").trim_start());
-    let (theirs, slot) = (text::quote(&mirror.of.volume), text::quote(&mirror.of.slot));
-    match doing {
-        Doing::Paused => problem.run(
-            "Resume it",
-            format!("mirror resume {source_meta} {theirs} {slot}"),
-        ),
-        Doing::Stopped => problem.run("Load a fresh copy", format!("mirror reload {meta}")),
-        Doing::Refused if status.detail.contains("token") => problem.run(
-            "Create a token for the mirror's --mirror-token-file",
-            format!("admin create token {source_meta} {theirs} --for replication"),
-        ),
-        Doing::Refused if status.detail.contains("mirror reload") => problem.run("To keep what only this mirror has, stop the source and rehearse the failover", mirror.forced_dry_run()).run(
-            "After you have copied the files that only this mirror has, accept the source's history",
-            format!("mirror reload {meta}"),
-        ),
-        Doing::CutOff => problem
-            .run(
-                "Check the source from the mirror's hosts",
-                format!("raft status {source_meta}"),
-            )
-            .run(
-                "If the source is lost, rehearse the failover",
-                mirror.forced_dry_run(),
-            ),
-        _ => problem.run("Watch it", format!("mirror status {meta} --watch")),
-    };
-    if matches!(doing, Doing::CutOff | Doing::Retrying | Doing::Refused) {
-        let rejoin = format!("mirror rejoin {meta} --of SOURCE");
-        problem.run(
-            "If another cluster writes the volume now, follow that one",
-            rejoin,
-        );
-    }
-}
-
-fn comparison(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus, now: SystemTime) {
-    let who = format!(
-        "The mirror of {} in {}",
-        mirror.volume.name, mirror.region.name
-    );
-    let meta = mirror.region.meta_of(mirror.volume);
-    let verify = format!("mirror verify {meta}");
-    let compared = status.comparison.unwrap_or_default();
-    let overdue = now
-        .duration_since(text::from_unix_seconds(compared.due))
-        .unwrap_or_default();
-    if compared.differing_records > 0 || status.diverged.is_some() {
-        list.add(
-            Level::Critical,
-            "differs",
-            format!("{who} differs from its source"),
-        )
-        .detail(match compared.differing_records {
-            0 => "A digest did not match.".to_owned(),
-            records => format!(
-                "The last comparison found {}.",
-                text::count(records, "differing record")
-            ),
-        })
-        .run("List the records", verify)
-        .run("Replace them", format!("mirror reload {meta}"));
-    } else if compared.failures > 0 || compared.due != 0 && overdue > COMPARISON_OVERDUE {
-        list.add(
-            Level::Warning,
-            "comparison",
-            format!("{who} could not be compared"),
-        )
-        .detail(format!(
-            "The comparison with the source has been due for {}.",
-            text::span(overdue)
-        ))
-        .run("Compare it now", verify);
-    }
-}
-
-/// A promoted volume may still be copying from its former source.
-fn copies(list: &mut List, region: &Region, volume: &Volume, status: &v1::MirrorStatus) {
-    let Some(copies) = &status.copies else { return };
-    let (who, meta) = (
-        format!("{} in {}", volume.name, region.name),
-        region.meta_of(volume),
-    );
-    if let Some(bucket) = volume.needs_second_bucket() {
-        let bytes = text::size(copies.pending_bytes);
-        list.add(
-            Level::Warning,
-            "backlog",
-            format!("{who} still needs its former source's bucket"),
-        )
-        .detail(format!(
-            "At least {bytes} of file data exists only in {bucket}."
-        ))
-        .run("Copy it", format!("mirror worker {meta}"));
-    } else if copies.pending_segments > 0 && status.copy_clients == Some(0) {
-        let bytes = text::size(copies.pending_bytes);
-        list.add(
-            Level::Warning,
-            "backlog",
-            format!("Nobody copies objects for {who}"),
-        )
-        .detail(format!(
-            "{bytes} of file data exists only in the other region's bucket."
-        ))
-        .run("Start a worker", format!("mirror worker {meta}"));
-    }
-    if copies.quarantined_segments > 0 {
-        let objects = text::count(copies.quarantined_segments, "object");
-        list.add(
-            Level::Warning,
-            "quarantine",
-            format!("{objects} of {who} could not be copied"),
-        )
-        .detail("The source bucket lacks them, or they are damaged there.")
-        .run(
-            "After you repair them",
-            format!("mirror bucket {meta} --retry"),
-        );
     }
 }
 

@@ -230,6 +230,15 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
     let source = checks::source(options, target, &status).await?;
     let known = status.applied.map(Position::from).unwrap_or_default();
     let handed_over = mirror.was_handed_over();
+    // Now, because every step after the hand-over delays all writes.
+    let read_only_mounts = impact::read_only_mounts(target, here.id).await;
+    let read_only_mounts = read_only_mounts.unwrap_or_else(|failure| {
+        tracing::warn!(
+            why = failure.message(),
+            "cannot tell which mounts stay read-only"
+        );
+        Vec::new()
+    });
     // Who handed over: it can take the volume back if the rest fails.
     let mut giver: Option<Target> = None;
     let forced = options.force;
@@ -241,16 +250,18 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         checks::opens_fence(&target.cluster, fence.as_ref()).await?;
         writable = credentials::choose(options, &here, None)?;
         // What is dead takes its time to be found so. Nothing is told before the source is.
-        let (dead, reached) = tokio::join!(
+        let (dead, no_writer, reached) = tokio::join!(
             expect_dead(&source.cluster, &source.volume, target, &here),
+            succession::expect_no_writer(options, target, &source, &here, &status),
             reach_buckets(&writable)
         );
+        let upstream_epoch = no_writer?;
         dead?;
         buckets = reached;
         history =
             succession::forced(options, target, &here, &status, &buckets, fence.as_ref()).await?;
         warnings.extend(succession::read_backups(&mut history, target, &here, &buckets).await);
-        epoch_min = history.latest_epoch() + 1;
+        epoch_min = history.latest_epoch().max(upstream_epoch) + 1;
         if fence.is_none() {
             let (kept, lost) = succession::overruled_fence(options, target, &here).await;
             fence = kept;
@@ -416,6 +427,11 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         fenced,
         lease_waited_ms: super::millis(waited),
         warnings,
+        read_only_mounts: if handed_over {
+            Vec::new()
+        } else {
+            read_only_mounts
+        },
         incomplete: None,
         search_error: None,
     })))

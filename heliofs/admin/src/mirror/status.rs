@@ -104,6 +104,12 @@ pub struct Mirror {
     pub copiers: u64,
     /// How many clients accept copy tasks. `None` if the leader does not count them.
     pub copy_clients: Option<u64>,
+    /// Why a client cannot copy the pending objects.
+    pub copy_error: Option<String>,
+    /// How long `complete` has stood still although objects are pending, in milliseconds.
+    pub copy_stalled_ms: u64,
+    /// If the source is a mirror itself, the META-URL of the volume that accepts writes.
+    pub writer: Option<String>,
     /// The nodes that found their metadata of this volume corrupt.
     pub rotten: Vec<Corruption>,
 }
@@ -306,7 +312,17 @@ impl Mirror {
         let source_bucket_retired = (status.copies.as_ref())
             .is_some_and(|copies| lineage::is_retired(status.mirror.as_ref(), copies));
         let mirror = status.mirror.unwrap_or_default();
+        let is_filling = status
+            .copies
+            .as_ref()
+            .is_some_and(v1::CopyState::is_filling);
         Self {
+            copy_error: Some(status.copy_error).filter(|it| is_filling && !it.is_empty()),
+            copy_stalled_ms: status.copy_stalled_ms,
+            writer: status
+                .upstream
+                .and_then(|mut it| it.regions.pop())
+                .map(|it| it.url),
             lag_known,
             source_bucket_retired,
             volume: status.name,

@@ -3,6 +3,7 @@
 mod regions;
 
 use blockstore::{Bucket, StoreOptions};
+use heliofs_proto::limits::MIRROR_SILENT_AFTER;
 use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -123,9 +124,13 @@ pub async fn plan<'a>(target: &'a Target, options: &'a DestroyOptions) -> Result
         return Err(Error::new(format!("{} is mounted: {}", volume.name, mounts.join(", ")))
             .hint("unmount it there (the session of a dead mount expires after its timeout), or use --force"));
     }
-    // A mirror's own are of the time when it was none.
-    if volume.mirror.is_none() && !options.force {
-        expect_no_mirrors(target).await?;
+    // The slots of a former source are of the time before it handed the volume over.
+    let is_current = volume
+        .mirror
+        .as_ref()
+        .is_none_or(|it| !it.was_handed_over() && !it.drill);
+    if is_current && !options.force {
+        expect_no_mirrors(target, &volume).await?;
     }
     let backup = backup::settings::written_here(target).await?;
     if let Some(backup) = backup
@@ -281,8 +286,20 @@ async fn remove_metadata(
 }
 
 /// Fails while mirrors follow the volume: they may read its bucket, also when one of them was promoted.
-async fn expect_no_mirrors(target: &Target) -> Result<()> {
-    let slots = target.cluster.list_slots(Some(&target.volume)).await?;
+async fn expect_no_mirrors(target: &Target, volume: &v1::Volume) -> Result<()> {
+    let mut slots = target.cluster.list_slots(Some(&target.volume)).await?;
+    if let Some(mirror) = &volume.mirror {
+        // Holds are the source's. Its own slot is left over from a promotion, and so is one that
+        // has fallen silent in an earlier epoch.
+        let epoch = volume.position.unwrap_or_default().epoch;
+        slots.retain(|status| {
+            let is_silent = u128::from(status.silent_ms) > MIRROR_SILENT_AFTER.as_millis();
+            status.slot.as_ref().is_some_and(|slot| {
+                let is_old = is_silent && slot.applied.unwrap_or_default().epoch < epoch;
+                slot.cluster_id != 0 && slot.cluster_id != mirror.source_cluster && !is_old
+            })
+        });
+    }
     let slots: Vec<_> = slots.into_iter().filter_map(|it| it.slot).collect();
     let is_hold = |slot: &&v1::MirrorSlot| slot.applied == Some(v1::MirrorSlot::HAS_ALL_LOG);
     if let Some(hold) = slots.iter().find(is_hold) {

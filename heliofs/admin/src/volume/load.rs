@@ -155,6 +155,7 @@ pub async fn load_with_sse(
         uuid: storage.uuid.clone(),
         epoch: header.position.0,
         nodes: header.nodes.clone(),
+        mirrors: Vec::new(),
         access: Some(options.source_cluster.clone().unwrap_or_else(own)),
     };
     let second = header.second.as_ref().map(|it| second(options, it));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
+use heliofs_proto::v1::Volume;
 use heliofs_sdk::internal::whole_file::{PRIVATE, write};
 use meta_client::url::{parse_list, show_list};
 use meta_client::{Cluster, ClusterOptions, MetaUrl, Token};
@@ -63,8 +64,12 @@ fn list(json: bool) -> Outcome {
     Ok(())
 }
 
-/// Whether the volume is a mirror, which has a source region's bucket; also when nobody can be asked now.
-async fn is_mirror(urls: &[MetaUrl], tokens: &[Token], options: ClusterOptions) -> bool {
+/// The volume in each cluster, or `None` where that cannot be asked now.
+async fn volumes(
+    urls: &[MetaUrl],
+    tokens: &[Token],
+    options: ClusterOptions,
+) -> Vec<Option<Volume>> {
     let soon = ClusterOptions {
         deadline: ASKED_WITHIN,
         unreachable_after: ASKED_WITHIN,
@@ -74,13 +79,10 @@ async fn is_mirror(urls: &[MetaUrl], tokens: &[Token], options: ClusterOptions) 
         let cluster = Cluster::new(url.peers.clone(), token.clone(), soon.clone());
         async move {
             let name = url.volume.as_deref().unwrap_or_default();
-            let volume = cluster.get_volume(name).await;
-            volume.map_or(true, |volume| {
-                volume.mirror.is_some() || volume.second.is_some()
-            })
+            cluster.get_volume(name).await.ok()
         }
     });
-    join_all(each).await.contains(&true)
+    join_all(each).await
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
@@ -128,7 +130,12 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let tokens = access.tokens(urls.len())?;
     let reached = access.options()?;
     let before = before.map(|it| it.buckets).unwrap_or_default();
-    let is_mirror = is_mirror(&urls, &tokens, reached).await;
+    let volumes = volumes(&urls, &tokens, reached).await;
+    let may_be = |is: fn(&Volume) -> bool| volumes.iter().any(|it| it.as_ref().is_none_or(is));
+    if options.buckets.names_second() && !may_be(|it| it.second.is_some()) {
+        return Err(heliofs_sdk::internal::no_second_bucket());
+    }
+    let is_mirror = may_be(|it| it.mirror.is_some() || it.second.is_some());
     let saved = Saved {
         meta: show_list(&urls),
         buckets: options.buckets.to_save(before, is_mirror)?,

@@ -17,6 +17,7 @@ use meta_client::url::show_list;
 use meta_client::{ClusterError, MetaUrl, Region};
 use serde_json::json;
 
+use crate::locate::buckets::BucketAccess;
 use crate::locate::connect::{Access, Target};
 use crate::locate::control::Control;
 use crate::locate::mounts::MountNote;
@@ -126,15 +127,22 @@ impl Options {
     }
 
     /// Adds what `heliofs auth` has saved, if the volume is named by a saved name. Returns whether
-    /// the token comes from there.
-    fn use_saved(&mut self) -> Outcome<bool> {
-        let Some(saved) = saved::find(&self.first)?.filter(|_| self.third.is_none()) else {
+    /// the token comes from there. Only a mount that `is_new` may fail because of an unused flag.
+    fn use_saved(&mut self, is_new: bool) -> Outcome<bool> {
+        let saved = saved::find(&self.first)?.filter(|_| self.third.is_none());
+        if let Ok(typed) = std::env::var(TYPED_BUCKETS) {
+            let typed: BucketAccess = serde_json::from_str(&typed)
+                .map_err(|error| Failure::usage(format!("{TYPED_BUCKETS} is invalid: {error}")))?;
+            if saved.is_some() {
+                self.serving.buckets = typed;
+            } else if is_new {
+                // Its variables have the same values, but do not say that they were typed.
+                self.serving.buckets = typed.or(self.serving.buckets.clone());
+            }
+        }
+        let Some(saved) = saved else {
             return Ok(false);
         };
-        if let Ok(typed) = std::env::var(TYPED_BUCKETS) {
-            self.serving.buckets = serde_json::from_str(&typed)
-                .map_err(|error| Failure::usage(format!("{TYPED_BUCKETS} is invalid: {error}")))?;
-        }
         self.serving.buckets = self.serving.buckets.clone().or_saved(&self.first)?;
         self.access = self
             .access
@@ -193,7 +201,7 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
     }
     let typed_buckets = json!(options.serving.buckets).to_string();
     // The background process finds it for itself, so that no secret is in its arguments.
-    let typed = options.use_saved()?.then(|| options.first.clone());
+    let typed = options.use_saved(true)?.then(|| options.first.clone());
     // What is wrong here is said before anything runs.
     let targets = match options.settings().at {
         Some(_) => Vec::new(),
@@ -216,6 +224,10 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
         let (pid, ready) = start_in_background(&options, &mount_point, &arguments, environment)?;
         if json {
             return output::print_json(&ready);
+        }
+        let warnings = ready["warnings"].as_array().into_iter().flatten();
+        for warning in warnings.filter_map(serde_json::Value::as_str) {
+            output::note(format_args!("warning: {warning}"));
         }
         return output::line(format_args!("{} (process {pid})", show_ready(&ready)));
     }
@@ -338,7 +350,7 @@ async fn serve_alone(
     let _noted = note.leave()?;
     let mut control = Control::listen(&note, counts);
     control.reject_upgrades(options.without_keeper().unwrap_or_default());
-    announce(&volume, &note, json)?;
+    announce(&volume, mounted.fs(), &note, json)?;
     if !background::is_child() {
         service_manager::tell(service_manager::READY);
     }
@@ -369,7 +381,7 @@ async fn locate(
 }
 
 /// Tells whoever has started the mount that it is ready.
-fn announce(volume: &str, note: &MountNote, json: bool) -> Outcome {
+fn announce(volume: &str, fs: &fuse_client::Fs, note: &MountNote, json: bool) -> Outcome {
     let mut ready = json!({
         "volume": volume,
         "mount_point": note.mount_point,
@@ -378,6 +390,11 @@ fn announce(volume: &str, note: &MountNote, json: bool) -> Outcome {
     });
     if let Some(at) = &note.at {
         ready["at"] = json!(at);
+    }
+    let states = fs.store().bucket_states();
+    let warnings: Vec<_> = states.iter().filter_map(|it| it.problem()).collect();
+    if !warnings.is_empty() {
+        ready["warnings"] = json!(warnings);
     }
     tracing::info!(mount_point = %note.mount_point.display(), "mounted");
     match (background::is_child(), json) {

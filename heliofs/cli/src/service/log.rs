@@ -24,7 +24,9 @@ pub(crate) enum Role {
     Service,
     /// Answers by its output and exit code, and warns of what it left undone.
     Command,
-    /// The same with `--json`: a program reads the error, and expects nothing beside it.
+    /// A command that runs for long, and also warns of what it retries.
+    Worker,
+    /// A command with `--json`: a program reads the error, and expects nothing beside it.
     Json,
 }
 
@@ -141,8 +143,9 @@ pub(crate) fn start(role: Role, verbose: u8, file: Option<&Path>) -> Outcome {
     let (own, ours) = match (role, verbose) {
         (Role::Json, 0) => ("error", "error"),
         (Role::Command, 0) => ("warn", "error"),
-        (Role::Service, 0) | (Role::Command | Role::Json, 1) => ("info", "info"),
-        (Role::Service, 1) | (Role::Command | Role::Json, 2) => ("debug", "debug"),
+        (Role::Worker, 0) => ("warn", "warn"),
+        (Role::Service, 0) | (Role::Command | Role::Worker | Role::Json, 1) => ("info", "info"),
+        (Role::Service, 1) | (Role::Command | Role::Worker | Role::Json, 2) => ("debug", "debug"),
         (_, _) => ("trace", "trace"),
     };
     // Libraries only when something is odd; openraft reports each refused connection as a warning or error, and fuser each program

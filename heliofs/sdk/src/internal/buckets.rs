@@ -70,6 +70,17 @@ pub fn credential_pair(
     }
 }
 
+/// The error for settings of a second bucket that the volume does not have.
+pub fn no_second_bucket() -> Error {
+    Error::usage(
+        "--bucket2 and its credentials are for mirrors with a replica bucket, and this volume has one bucket",
+    )
+    .hint(
+        "unlike in JuiceFS, these flags do not set up replication: `heliofs mirror bucket` gives a \
+         mirror a replica bucket",
+    )
+}
+
 /// How one bucket is reached.
 struct Way {
     bucket: Option<String>,
@@ -157,13 +168,14 @@ impl BucketAccess {
         let following = &mut self.following.lock();
         let first = first.apply(storage, following);
         let Some(second) = second else {
-            return match self.requires_second {
-                true => Err(Error::usage(
-                    "--bucket2 and its credentials are for mirrors with a replica bucket, and this volume has one bucket",
-                )
-                .hint("`heliofs mirror bucket` gives a mirror a replica bucket")),
-                false => Ok((first, None)),
-            };
+            if self.requires_second {
+                return Err(no_second_bucket());
+            }
+            // Saved settings and the environment may be meant for another volume or another time.
+            if self.bound.is_some() && self.second != BucketOverride::default() {
+                tracing::warn!("{}, so they are not used", no_second_bucket().message());
+            }
+            return Ok((first, None));
         };
         let other = Way::find(&self.second, "2")?;
         Ok((first, Some(other.apply(second, following))))

@@ -1,6 +1,7 @@
 //! The one way to open a volume, for mounts, gateways and the library: a session, the buckets,
 //! the proxies, and the tasks that keep all of them current.
 
+mod check;
 mod epochs;
 mod home;
 mod near;
@@ -25,7 +26,7 @@ use self::home::{Home, Opened};
 use self::near::Location;
 pub use self::volume_key::UnlockedKey;
 use super::health::SessionHealth;
-use super::{BUILD, BucketAccess, KeySource, copying, host_name, regions};
+use super::{BUILD, BucketAccess, KeySource, host_name, regions};
 use crate::config::{Config, MirrorRead};
 use crate::error::{Error, ErrorKind, Result, While};
 
@@ -253,32 +254,13 @@ async fn open_buckets(
     if !checks {
         return Opened::again(home, welcome, &storage, second.as_ref());
     }
-    let prefix = welcome.prefix.as_str();
-    // A bucket that is gone or another's must be noticed now, not at the first read.
-    let quick = StoreOptions {
-        deadline: Duration::from_secs(10),
-        attempt_timeout: Duration::from_secs(5),
-        ..StoreOptions::default()
-    };
-    let bucket = blockstore::Bucket::open(&storage, prefix, &quick)?;
-    bucket.check_marker(&storage.uuid).await.map_err(|error| match error {
-            blockstore::StoreError::NotFound { .. } => Error::new(format!(
-                "the bucket {} does not hold the volume {}: its marker object is missing",
-                storage.bucket, volume
-            ))
-            .hint("was the bucket emptied, or is it another server's? `heliofs config` shows where it should be"),
-            another @ blockstore::StoreError::AlreadyExists { .. } => Error::new(another)
-                .hint("was the bucket restored or copied from elsewhere? `heliofs config` shows where it should be"),
-            other => other.into(),
-        })?;
-    if let Some(second) = &second {
-        let bucket = blockstore::Bucket::open(second, prefix, &quick)?;
-        copying::check_source_bucket(welcome, &bucket, second).await?;
-    }
     if let Some(mirror) = &home.mirror {
         mirror.check(welcome).await?;
     }
-    Opened::new(home, welcome, &storage, second.as_ref())
+    let opened = Opened::new(home, welcome, &storage, second.as_ref())?;
+    // A bucket that is gone or another's must be noticed now, not at the first read.
+    check::buckets(&opened.store, &(storage, second), welcome, volume).await?;
+    Ok(opened)
 }
 
 /// How the file system behaves. `follows`: it becomes writable when its mirror is promoted.

@@ -137,11 +137,15 @@ pub async fn check_source_bucket(
     bucket: &Bucket,
     second: &StorageConfig,
 ) -> Result {
-    let is_recorded = (welcome.second.as_ref()).is_some_and(|it| it.bucket == second.bucket);
-    if is_recorded && !welcome.mirror {
+    if !needs_check(welcome, second) {
         return Ok(());
     }
     check_second(bucket, &second.uuid).await
+}
+
+/// See [`check_source_bucket`].
+pub(crate) fn needs_check(welcome: &Welcome, second: &StorageConfig) -> bool {
+    welcome.mirror || (welcome.second.as_ref()).is_none_or(|it| it.bucket != second.bucket)
 }
 
 /// Like [`check_source_bucket`], whatever the address is.
@@ -149,16 +153,24 @@ pub async fn check_source_bucket(
 /// Errors: it is not the bucket of the volume `uuid`.
 pub async fn check_second(bucket: &Bucket, uuid: &str) -> Result {
     match tokio::time::timeout(SECOND_WITHIN, bucket.owner()).await {
-        Ok(Ok(Some(owner))) if Relation::of(&owner, uuid) != Relation::Data => {
+        Ok(Ok(owner)) => return expect_owner(owner, uuid),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot read the source bucket at the moment"),
+        Err(_) => tracing::warn!("the source bucket does not respond at the moment"),
+    }
+    Ok(())
+}
+
+/// Fails if `owner`, the uuid in the source bucket's marker, is not of the volume `uuid`.
+pub(crate) fn expect_owner(owner: Option<String>, uuid: &str) -> Result {
+    match owner {
+        Some(owner) if Relation::of(&owner, uuid) != Relation::Data => {
             return Err(Error::new(format!(
                 "the source bucket belongs to another volume, which has the uuid {owner}"
             ))
             .hint("--bucket2 sets the address of the source bucket from this machine"));
         }
-        Ok(Ok(Some(_))) => {}
-        Ok(Ok(None)) => tracing::warn!("the source bucket has no marker of the volume"),
-        Ok(Err(error)) => tracing::warn!(%error, "cannot read the source bucket at the moment"),
-        Err(_) => tracing::warn!("the source bucket does not respond at the moment"),
+        Some(_) => {}
+        None => tracing::warn!("the source bucket has no marker of the volume"),
     }
     Ok(())
 }
@@ -174,7 +186,7 @@ pub fn start(
     stop: CancellationToken,
 ) {
     let host = Arc::new(MountHost { fs, store, metrics });
-    let copier = Copier::new(buckets, host.clone(), MOUNT_PARALLEL);
+    let copier = Copier::new(buckets, host.clone(), MOUNT_PARALLEL).beside(&host.store);
     spawn_boxed(copier.run(Some(news), stop.clone()));
     if !interval.is_zero() {
         let checker = Checker::new(checked, host, interval);

@@ -745,13 +745,20 @@ impl Session {
         wanted: &[SegmentId],
         working: Vec<u64>,
     ) -> Result<v1::Copies, ClientError> {
-        let body = Body::TakeCopies(v1::TakeCopies {
+        self.ask_for_copies(v1::TakeCopies {
             working,
             report: Some(report),
             segments_max,
             wanted: wanted.iter().map(|id| id.0).collect(),
-            check: None,
-        });
+            ..Default::default()
+        })
+        .await
+    }
+
+    /// [`Session::take_copies`] with all fields of the request.
+    #[doc(hidden)]
+    pub async fn ask_for_copies(&self, ask: v1::TakeCopies) -> Result<v1::Copies, ClientError> {
+        let body = Body::TakeCopies(ask);
         let (copies, _) = expect_body!(self.read(body).await?, Copies, "take_copies")?;
         Ok(copies)
     }

@@ -1,4 +1,4 @@
-//! Finds where inline data may have gone between two states of a volume, without the commands.
+//! Finds where data may have been moved between two states of a volume, without the commands.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,19 @@ pub fn displacing_segments(
     volume: VolumeId,
     kept: &BTreeSet<SegmentId>,
 ) -> Result<BTreeSet<SegmentId>, Corruption> {
+    replacing_segments(old, new, volume, kept, 0)
+}
+
+/// [`displacing_segments`], and those into which compaction has moved data that was written up to
+/// the sequence number `written`.
+#[doc(hidden)]
+pub fn replacing_segments(
+    old: &impl View,
+    new: &impl View,
+    volume: VolumeId,
+    kept: &BTreeSet<SegmentId>,
+    written: u64,
+) -> Result<BTreeSet<SegmentId>, Corruption> {
     let (mut from, to) = keys::tag_range(volume, Tag::Extent);
     let mut found = BTreeSet::new();
     loop {
@@ -34,7 +47,7 @@ pub fn displacing_segments(
             let extent = ExtentRecord::decode(key, value)?;
             let before = segment_of(&extent);
             let is_local = before.is_none_or(|it| kept.contains(&it));
-            if !is_local || new.get(key)?.as_ref() == Some(value) {
+            if new.get(key)?.as_ref() == Some(value) {
                 continue;
             }
             let ino = Ino(key_number(key, 0)?);
@@ -46,7 +59,11 @@ pub fn displacing_segments(
             let end = offset.saturating_add(extent.length);
             while offset < end {
                 let live = live_extents(new, volume, ino, &inode, offset, end - offset, PAGE_MAX)?;
-                let segments = live.extents.iter().filter_map(|(_, it)| segment_of(it));
+                let moved = live
+                    .extents
+                    .iter()
+                    .filter(|(_, it)| is_local || it.seq <= written);
+                let segments = moved.filter_map(|(_, it)| segment_of(it));
                 found.extend(segments.filter(|it| Some(*it) != before));
                 offset = live.complete_to;
             }

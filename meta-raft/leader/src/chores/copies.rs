@@ -1,6 +1,6 @@
 //! Which sessions copy which segments into the region's bucket, and who checks both buckets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::SegmentLeases;
@@ -15,6 +15,9 @@ const CHECK_LEASE: Duration = Duration::from_secs(60);
 /// The rate's bucket holds what may be copied in this time: tasks come in batches.
 const BURST: Duration = Duration::from_secs(1);
 
+/// A longer error of a copier is cut.
+const ERROR_CHARS_MAX: usize = 1000;
+
 /// Which segments are being copied by whom, and how fast tasks may be handed out.
 pub struct CopyLeases {
     /// The leases.
@@ -25,6 +28,8 @@ pub struct CopyLeases {
     check: Option<(u64, Instant)>,
     /// Sessions that take copy tasks, whether or not they have one now.
     clients: BTreeSet<u64>,
+    /// Why sessions cannot copy.
+    errors: BTreeMap<u64, String>,
 }
 
 impl Default for CopyLeases {
@@ -34,6 +39,7 @@ impl Default for CopyLeases {
             paid_at: None,
             check: None,
             clients: BTreeSet::new(),
+            errors: BTreeMap::new(),
         }
     }
 }
@@ -42,6 +48,23 @@ impl CopyLeases {
     /// Notes that the session takes copy tasks, until it ends.
     pub fn enlist(&mut self, session: u64) {
         self.clients.insert(session);
+    }
+
+    /// Notes why the session cannot copy, or with an empty text that it can.
+    #[doc(hidden)]
+    pub fn set_error(&mut self, session: u64, error: &str) {
+        match error {
+            "" => self.errors.remove(&session),
+            _ => self
+                .errors
+                .insert(session, error.chars().take(ERROR_CHARS_MAX).collect()),
+        };
+    }
+
+    /// The error of the newest session that has one.
+    #[doc(hidden)]
+    pub fn error(&self) -> Option<String> {
+        self.errors.values().next_back().cloned()
     }
 
     /// The number of sessions that take copy tasks.
@@ -74,6 +97,7 @@ impl CopyLeases {
     /// All that the session has leased is free again.
     pub fn end_session(&mut self, session: u64) {
         self.clients.remove(&session);
+        self.errors.remove(&session);
         self.segments.end_session(session);
         self.end_check(session);
     }

@@ -61,6 +61,14 @@ impl SegmentLeases {
         self.leases.len() + self.returned.len()
     }
 
+    /// Whether a session has the segment.
+    #[doc(hidden)]
+    pub fn is_leased(&self, segment: u64, now: Instant) -> bool {
+        self.leases
+            .get(&segment)
+            .is_some_and(|(_, until)| *until > now)
+    }
+
     /// Whether others are to be tried before this one.
     pub fn is_last(&self, segment: u64) -> bool {
         self.returned.contains_key(&segment)

@@ -16,18 +16,32 @@ use tonic::{Code, Status};
 use super::authority::{Authority, KNOWN, refused};
 use super::grant::Grant;
 use super::rules;
+use crate::store::State;
 
 /// A service behind its guard. Calls that come in carry a [`Grant`].
 #[derive(Clone)]
 pub struct Guarded<S> {
     service: S,
     authority: Authority,
+    origins: Option<State>,
 }
 
 impl<S> Guarded<S> {
     /// Guards `service`.
     pub fn new(service: S, authority: Authority) -> Self {
-        Self { service, authority }
+        Self {
+            service,
+            authority,
+            origins: None,
+        }
+    }
+
+    /// Also lets in a caller whose bearer is the origin of a volume here. Such a call has no grant.
+    pub(crate) fn accepting_origins(self, state: State) -> Self {
+        Self {
+            origins: Some(state),
+            ..self
+        }
     }
 }
 
@@ -113,6 +127,10 @@ where
             let stopped =
                 Status::unavailable("the node has stopped, because its leader has another history");
             return Box::pin(std::future::ready(Ok(stopped.into_http())));
+        }
+        let origin = self.origins.as_ref().zip(caller.text.as_ref());
+        if origin.is_some_and(|(state, text)| state.volume_of_origin(text).is_some()) {
+            return Box::pin(service.call(request));
         }
         Box::pin(async move {
             let grant = match caller.admit(&authority).await {

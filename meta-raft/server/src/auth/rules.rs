@@ -77,6 +77,8 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Changelog/Hold", &[Replication]),
     ("/heliofs.v1.Elections/AwaitLeader", &[Volume]),
     ("/heliofs.v1.Sessions/Attach", &[Volume]),
+    // It also takes the origin of a volume: see `Guarded::accepting_origins`.
+    ("/heliofs.v1.Lineage/Role", ADMINS),
     ("/heliofs.v1.Regions/Exchange", &[Replication]),
     ("/heliofs.v1.Regions/Leave", &[Replication]),
     ("/heliofs.v1.Regions/ListPlaced", &[Replication]),

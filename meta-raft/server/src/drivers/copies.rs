@@ -8,6 +8,7 @@ use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::{Corruption, query};
 
 use super::{Step, rest};
+use crate::regions;
 use crate::sessions::Context;
 
 /// Segments in one proposal.
@@ -40,6 +41,14 @@ pub(super) async fn run(ctx: Context) {
 
 async fn step(ctx: &Context, volume: VolumeId) -> Result<Step, Corruption> {
     let state = ctx.state.copy_state(volume).unwrap_or_default();
+    // A mirror without a bucket of its own waits for its source's copies.
+    let shared = regions::source_complete(&ctx.state, &ctx.mirrors, volume);
+    let shared = shared.filter(|it| !ctx.state.is_dual(volume) && *it < ctx.position_of(volume));
+    let own = state.is_filling().then(|| ctx.state.complete(volume));
+    let own = own
+        .transpose()
+        .map_err(|error| Corruption::Store(error.to_string()))?;
+    ctx.mirrors.note_copying(volume, own.or(shared));
     if state.walk == 0 {
         return Ok(Step::Idle);
     }

@@ -1,4 +1,5 @@
-//! After a promotion, puts the inline data that the mirror has kept back into the files.
+//! After a promotion, puts the inline data and the locations that the mirror has kept back into
+//! the files.
 //!
 //! It does not try the source bucket first, because nobody can tell a slow bucket from a lost one.
 
@@ -79,13 +80,10 @@ fn scan(
     segments: &BTreeSet<SegmentId>,
     commands: &mpsc::Sender<v1::RestoreInline>,
 ) -> Result<(), Corruption> {
-    let send = |extents, finished| {
-        let command = v1::RestoreInline { extents, finished };
-        commands.blocking_send(command).is_ok()
-    };
+    let send = |command| commands.blocking_send(command).is_ok();
     let mut unused = segments.clone();
     let mut next = Some((Ino(0), 0));
-    let mut batch = Vec::new();
+    let mut batch = v1::RestoreInline::default();
     while let Some(from) = next {
         if commands.is_closed() {
             return Ok(());
@@ -93,23 +91,27 @@ fn scan(
         let page = query::extents_of(view, volume, from, segments)?;
         for (ino, offset, extent) in page.extents {
             for part in state.restorable(volume, ino, offset, &extent)? {
-                unused.remove(&SegmentId(part.segment));
-                batch.push(part);
-                if batch.len() == EXTENTS_PER_RESTORE
-                    && !send(std::mem::take(&mut batch), Vec::new())
-                {
+                unused.remove(&SegmentId(part.extent.segment));
+                batch.extents.push(part.extent);
+                let segment = part.segment.filter(|it| !batch.segments.contains(it));
+                batch.segments.extend(segment);
+                if batch.extents.len() == EXTENTS_PER_RESTORE && !send(std::mem::take(&mut batch)) {
                     return Ok(());
                 }
             }
         }
         next = page.next;
     }
-    if !batch.is_empty() && !send(batch, Vec::new()) {
+    if !batch.extents.is_empty() && !send(batch) {
         return Ok(());
     }
     // These also contain uploaded data, or restoring would have freed them.
     for segment in unused {
-        if !send(Vec::new(), vec![segment.0]) {
+        let command = v1::RestoreInline {
+            finished: vec![segment.0],
+            ..Default::default()
+        };
+        if !send(command) {
             break;
         }
     }

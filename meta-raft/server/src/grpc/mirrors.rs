@@ -57,6 +57,10 @@ impl AdminService {
         self.named(name)
     }
 
+    fn complete(&self, volume: VolumeId) -> Result<Position, Status> {
+        regions::complete(&self.ctx.state, &self.ctx.mirrors, volume).map_err(internal)
+    }
+
     pub(super) async fn slot_created(&self, ask: v1::CreateSlotRequest) -> Answer<v1::MirrorSlot> {
         check_name(&ask.mirror)?;
         let volume = self.named_now(&ask.volume).await?;
@@ -153,6 +157,9 @@ impl AdminService {
     pub(super) async fn slot_reported(&self, report: v1::SlotReport) -> Answer<v1::MirrorSlot> {
         let (volume, mirror) = (report.volume, report.name.clone());
         let core_level = report.core_level;
+        if !report.url.is_empty() {
+            super::regions::check_url(&report.url)?;
+        }
         match self.change(volume, Op::SlotReport(report)).await? {
             LocalReply::Slot(slot, _) => {
                 self.ctx.core_levels.reported(&slot, core_level);
@@ -229,6 +236,13 @@ impl AdminService {
             let copy_clients = sessions
                 .as_ref()
                 .map(|it| it.soft().copies.clients() as u64);
+            let copy_error = sessions.as_ref().and_then(|it| it.soft().copies.error());
+            // A new leader has only the record until the source responds.
+            let regions = self.ctx.state.regions(id).upstream;
+            let recorded = (!regions.is_empty()).then(|| v1::Upstream {
+                regions,
+                ..Default::default()
+            });
             let (leased, copiers) = sessions.map_or((0, 0), |sessions| {
                 let soft = sessions.soft();
                 (soft.copies.segments.len(), soft.copies.segments.holders())
@@ -240,7 +254,10 @@ impl AdminService {
                 mirror: volume.mirror,
                 applied: Some(applied.into()),
                 applied_time: time.0,
-                complete: self.ctx.state.complete(id).ok().map(Into::into),
+                complete: self.complete(id).ok().map(Into::into),
+                upstream: told.upstream.clone().or(recorded),
+                copy_stalled_ms: self.ctx.mirrors.copy_stalled(id).as_millis() as u64,
+                copy_error: copy_error.unwrap_or_default(),
                 copies: self.ctx.state.copy_state(id),
                 copies_leased: leased as u64,
                 copiers: copiers as u64,
@@ -282,7 +299,7 @@ impl AdminService {
             let loading = mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading);
             let applied = self.ctx.position_of(id);
             let complete = match ask.data {
-                true => self.ctx.state.complete(id).map_err(internal)?,
+                true => self.complete(id)?,
                 false => applied,
             };
             let reached = !loading && applied >= wanted && complete >= wanted;

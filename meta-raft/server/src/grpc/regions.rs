@@ -29,15 +29,22 @@ fn skip_ids(next: u32, random: u32) -> u32 {
     next + random % (longest + 1)
 }
 
-fn check_address(address: &v1::RegionAddress) -> Result<(), Status> {
-    let url = &address.url;
+pub(super) fn check_url(url: &str) -> Result<(), Status> {
     let is_printable = url.bytes().all(|byte| byte.is_ascii_graphic());
-    if address.cluster_id == 0 || url.is_empty() || url.len() > TEXT_BYTES_MAX || !is_printable {
+    if url.is_empty() || url.len() > TEXT_BYTES_MAX || !is_printable {
         return Err(Status::invalid_argument(format!(
             "a region needs a cluster id and a META-URL of at most {TEXT_BYTES_MAX} printable characters"
         )));
     }
     Ok(())
+}
+
+fn check_address(address: &v1::RegionAddress) -> Result<(), Status> {
+    check_url(if address.cluster_id == 0 {
+        ""
+    } else {
+        &address.url
+    })
 }
 
 impl AdminService {
@@ -110,6 +117,48 @@ impl AdminService {
         done(self.change(&volume.name, named).await?)
     }
 
+    /// A region that has mirrored this volume, at any depth, accepts writes in `epoch`. `successor`
+    /// is its address, if an administrator vouches for it.
+    async fn note_promotion(
+        &self,
+        volume: &v1::Volume,
+        epoch: u32,
+        successor: Option<&str>,
+    ) -> Result<(), Status> {
+        let id = VolumeId(volume.id);
+        let mut regions = self.ctx.state.regions(id);
+        if epoch <= self.ctx.position_of(id).epoch.0 {
+            return Ok(());
+        }
+        if volume
+            .mirror
+            .as_ref()
+            .is_some_and(|it| !it.was_handed_over())
+        {
+            // Without a record, nodes of earlier releases may be members.
+            if regions.revision > 0 && regions.downstream_epoch < epoch {
+                regions.downstream_epoch = epoch;
+                let put = Op::RegionsPut(v1::RegionsPut {
+                    volume: volume.id,
+                    record: Some(regions),
+                });
+                done(self.change(&volume.name, put).await?)?;
+                tracing::warn!(
+                    volume = volume.name,
+                    epoch,
+                    "a mirror of this mirror was promoted"
+                );
+            }
+            return Ok(());
+        }
+        match successor {
+            Some(successor) => self.yield_to(volume, successor).await,
+            None if volume.fence.is_none() => self.yield_to(volume, "").await,
+            // The marker in the fence store decides.
+            None => Ok(()),
+        }
+    }
+
     /// Makes the volume read-only, because one of its mirrors accepts writes in a later epoch.
     async fn yield_to(&self, volume: &v1::Volume, successor: &str) -> Result<(), Status> {
         if volume.mirror.is_none() {
@@ -136,7 +185,8 @@ impl Regions for AdminService {
     async fn exchange(&self, ask: Request<v1::ExchangeRequest>) -> Answer<v1::ExchangeResponse> {
         let grant = Grant::of(&ask)?;
         let ask = ask.into_inner();
-        let id = VolumeId(self.seen_by_leader(&ask.volume, &grant).await?.id);
+        let volume = self.seen_by_leader(&ask.volume, &grant).await?;
+        let id = VolumeId(volume.id);
         let mut slots = self.ctx.state.slots(id);
         slots.retain(|slot| slot.cluster_id != 0);
         if let Some(caller) = ask.caller {
@@ -150,6 +200,10 @@ impl Regions for AdminService {
             };
             let board = &self.ctx.mirrors;
             board.announce(id, caller.cluster_id, announced, &slots);
+            if slots.iter().any(|it| it.cluster_id == caller.cluster_id) {
+                self.note_promotion(&volume, ask.downstream_epoch, None)
+                    .await?;
+            }
         }
         let mirrors = slots.iter().map(|slot| {
             let announced = self.ctx.mirrors.announced(id, slot.cluster_id);
@@ -188,15 +242,11 @@ impl Regions for AdminService {
         check_address(&successor)?;
         let slots = self.ctx.state.slots(id);
         // Deleting a mirror's slot detaches it: its promotion no longer affects this cluster.
-        let is_attached = slots.iter().any(|it| it.cluster_id == successor.cluster_id);
-        if is_attached && ask.epoch > self.ctx.position_of(id).epoch.0 {
-            if grant.is_admin() {
-                self.yield_to(&volume, &successor.url).await?;
-            } else if volume.fence.is_none() {
-                // Clients take their tokens to a successor, so a replication token cannot name one.
-                // With a fence store it is not believed at all, because the marker there decides.
-                self.yield_to(&volume, "").await?;
-            }
+        let is_attached = |cluster: &u32| slots.iter().any(|it| it.cluster_id == *cluster);
+        if is_attached(&successor.cluster_id) || ask.via.iter().any(is_attached) {
+            // Clients take their tokens to a successor, so a replication token cannot name one.
+            let named = grant.is_admin().then_some(successor.url.as_str());
+            self.note_promotion(&volume, ask.epoch, named).await?;
         }
         // The successor's own slot stays, because it may still copy objects from this bucket.
         let has_moved = ask.caller_cluster != 0 && ask.caller_cluster != successor.cluster_id;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::ids::{Position, SegmentId, VolumeId};
 use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, FsError, local_command::Op, response};
 use meta_core::Corruption;
@@ -13,6 +13,7 @@ use meta_leader::{Failed, clock};
 use super::hub::VolumeSessions;
 use super::reads::{Answer, refusal};
 use super::{Context, carrying, store_error};
+use crate::regions;
 use crate::store::{State, is_needless};
 
 /// Segments leased, or reported, in one request: bounds the entry that notes them.
@@ -26,7 +27,7 @@ pub(super) async fn serve(
     ask: v1::TakeCopies,
 ) -> Result<v1::Response, Failed> {
     let id = volume.id;
-    let reported = ask.report.unwrap_or_default();
+    let mut reported = ask.report.unwrap_or_default();
     let news = reported.stored.len() + reported.bad.len() + reported.lost.len();
     if !ctx.state.is_dual(id) {
         return Ok(refusal(FsError::NotSupported));
@@ -39,8 +40,22 @@ pub(super) async fn serve(
     if news > SEGMENTS_MAX || ask.wanted.len() > SEGMENTS_MAX {
         return Ok(refusal(FsError::Invalid));
     }
-    if ask.segments_max > 0 || !ask.working.is_empty() {
+    if ask.segments_max > 0 || !ask.working.is_empty() || !ask.error.is_empty() {
         volume.soft().copies.enlist(session);
+    }
+    if ask.check.is_none() {
+        volume.soft().copies.set_error(session, &ask.error);
+    }
+    let may_be_absent = absence(ctx, id);
+    // Copiers of earlier releases give up on such segments.
+    for bad in std::mem::take(&mut reported.bad) {
+        let missing = ctx.state.missing(id, SegmentId(bad.segment));
+        if !missing
+            .map_err(store_error)?
+            .is_some_and(|it| may_be_absent(&it))
+        {
+            reported.bad.push(bad);
+        }
     }
     if news > 0 || reported.pulled_bytes > 0 {
         let report = v1::CopyReport {
@@ -68,7 +83,7 @@ pub(super) async fn serve(
     let mirror = record.as_ref().and_then(|record| record.mirror.as_ref());
     let kept_from = mirror.and_then(|mirror| mirror.kept_from);
     let catches_up = kept_from.is_some_and(|from| ctx.state.position(id) < Some(from.into()));
-    let candidates = match max {
+    let mut candidates = match max {
         0 => Vec::new(),
         _ if catches_up => candidates(ctx, id, &ask.wanted, 0).await?,
         _ => candidates(ctx, id, &ask.wanted, max + in_the_way).await?,
@@ -76,6 +91,8 @@ pub(super) async fn serve(
     let rate = record.map_or(0, |record| record.copy_bytes_per_second);
     let taken = {
         let (now, mut soft) = (Instant::now(), volume.soft());
+        // A restoration has brought these back while somebody deletes them.
+        candidates.retain(|(id, _)| !soft.deletions.is_leased(id.0, now));
         // What reads have brought has crossed the link: it comes first, and the rate is not asked.
         let is_missing = |id: &u64| candidates.iter().any(|(missing, _)| missing.0 == *id);
         let brought = ask.wanted.iter().copied().filter(is_missing);
@@ -93,6 +110,7 @@ pub(super) async fn serve(
         let missing = known.remove(&segment)?;
         Some(v1::CopyTask {
             segment,
+            may_be_absent: may_be_absent(&missing),
             length: missing.length,
             checksum: missing.checksum,
             look: missing.look,
@@ -109,6 +127,18 @@ pub(super) async fn serve(
         check,
     };
     Ok(carrying(response::Body::Copies(copies)))
+}
+
+/// Tells of a segment whether the source region may not have copied it into its own bucket yet.
+fn absence(ctx: &Context, volume: VolumeId) -> impl Fn(&v1::MissingSegment) -> bool + use<> {
+    let complete = regions::source_complete(&ctx.state, &ctx.mirrors, volume);
+    let copies = ctx.state.copy_state(volume).unwrap_or_default();
+    // Of the segments that a walk has found, it is only known that they existed at its end.
+    let walked = match copies.first_walk {
+        true => ctx.state.position(volume),
+        false => copies.walk_ended.map(Position::from),
+    };
+    move |missing| complete.is_some_and(|it| Some(it) < walked.max(missing.since.map(Into::into)))
 }
 
 /// Notes what the holder of the lease on the check has done, and leases it if it is due or under way.

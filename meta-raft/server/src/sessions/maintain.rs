@@ -73,6 +73,7 @@ pub(super) async fn serve(
                 let claim = state.snapshot_view(|view| query::claim(view, id, segment))?;
                 // What is freed and copied nevertheless enters the queue when that is reported.
                 let waits = state.missing(id, segment).map_err(store_error)?.is_some()
+                    || state.is_former(id, segment)?
                     || state
                         .is_waiting_for_deletion(id, segment)
                         .map_err(store_error)?;

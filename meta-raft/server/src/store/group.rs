@@ -4,6 +4,7 @@ mod backups;
 mod clock;
 mod copies;
 mod dirty;
+mod former;
 mod kept;
 mod mirror;
 mod objects;
@@ -406,8 +407,19 @@ impl<'e> Group<'_, 'e> {
         command: Cow<'e, v1::Command>,
     ) -> Result<Outcome, ApplyError> {
         let volume = VolumeId(command.volume);
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            // Never existed, or was destroyed while the command was on its way.
+        let restoration = match &command.op {
+            Some(v1::command::Op::RestoreInline(op)) => Some(op),
+            _ => None,
+        };
+        let is_mirror = |known: &Known| known.record.mirror.is_some();
+        let is_current = match restoration {
+            Some(op) if !self.memory.volumes.get(&volume).is_some_and(is_mirror) => {
+                self.can_restore(volume, op)?
+            }
+            _ => true,
+        };
+        let Some(known) = self.memory.volumes.get_mut(&volume).filter(|_| is_current) else {
+            // What the command refers to never existed, or has gone while it was on its way.
             return Ok(Outcome::refusal(v1::Reply {
                 error: FsError::Stale.into(),
                 ..v1::Reply::default()
@@ -445,12 +457,21 @@ impl<'e> Group<'_, 'e> {
                 sums[usize::from(bucket)] = true;
             });
         self.overlay.absorb(&applied.changes);
+        self.note_commit(volume, applied.position, applied.time);
+        for segment in restoration.iter().flat_map(|op| &op.segments) {
+            if self.segment(volume, SegmentId(segment.id))?.is_some() {
+                self.unqueue_deletion(volume, SegmentId(segment.id))?;
+            }
+        }
         // A mirror is sent a commit only when its segments are in the bucket.
         if !mirrored {
             self.note_dirty(&command, &applied);
         }
         if dual {
-            self.note_segments(volume, &applied.changes, applied.position, mirrored)?;
+            // A restoration returns to objects that this region's bucket has.
+            if mirrored || restoration.is_none() {
+                self.note_segments(volume, &applied.changes, applied.position, mirrored)?;
+            }
             if mirrored && let Some(v1::command::Op::Relocate(relocate)) = &command.op {
                 self.note_relocated(volume, relocate)?;
             }
@@ -466,7 +487,7 @@ impl<'e> Group<'_, 'e> {
                 let bytes = freed_length(volume, segment, &applied.changes)?;
                 self.queue_deletion(volume, (segment, bytes), applied.time, applied.position)?;
             }
-            if matches!(command.op, Some(v1::command::Op::RestoreInline(_))) {
+            if restoration.is_some() {
                 self.stop_copying(volume, segment, applied.time)?;
             }
         }
@@ -489,7 +510,7 @@ impl<'e> Group<'_, 'e> {
         at: UnixNanos,
         position: Position,
     ) -> Result<(), ApplyError> {
-        if self.queued_at(volume, segment)?.is_some() {
+        if self.queued_at(volume, segment)?.is_some() || self.free_former(volume, segment)? {
             return Ok(());
         }
         self.unqueued.remove(&(volume, segment));
@@ -722,20 +743,31 @@ impl<'e> Group<'_, 'e> {
         self.memory.known(volume)?;
         let mut count = 0;
         for segment in done.segments.iter().copied().map(SegmentId) {
-            let freed_at = self.queued_at(volume, segment)?;
-            self.freed.remove(&(volume, segment));
-            self.unqueued.insert((volume, segment));
             // Reported twice, by the lessee of an expired lease and by its successor: counts once.
-            if let Some(freed_at) = freed_at {
-                self.delete_local(&local::deletion(volume, freed_at, segment));
-                self.delete_local(&local::deletion_of(volume, segment));
-                count += 1;
-            }
+            count += u64::from(self.unqueue_deletion(volume, segment)?);
         }
-        let known = self.memory.known(volume)?;
-        known.waiting = known.waiting.saturating_sub(count);
         self.queues_changed.insert(volume);
         Ok(LocalReply::DeletionsDone(count))
+    }
+
+    /// Returns whether the segment was in the deletion queue.
+    fn unqueue_deletion(
+        &mut self,
+        volume: VolumeId,
+        segment: SegmentId,
+    ) -> Result<bool, ApplyError> {
+        let Some(freed_at) = self.queued_at(volume, segment)? else {
+            return Ok(false);
+        };
+        self.freed.remove(&(volume, segment));
+        self.unqueued.insert((volume, segment));
+        self.delete_local(&local::deletion(volume, freed_at, segment));
+        self.delete_local(&local::deletion_of(volume, segment));
+        if let Some(known) = self.memory.volumes.get_mut(&volume) {
+            known.waiting = known.waiting.saturating_sub(1);
+        }
+        self.queues_changed.insert(volume);
+        Ok(true)
     }
 
     fn write(mut self, entries: &[Entry]) -> Result<Vec<AppliedItem<'e>>, ApplyError> {

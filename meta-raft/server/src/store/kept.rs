@@ -1,4 +1,5 @@
-//! Reads the inline data that a mirror keeps while the replica bucket lacks its segment.
+//! Reads what a mirror keeps while the replica bucket lacks a segment: the inline data and the
+//! former locations of the data that was moved into it.
 //!
 //! The data is stored under its place in the segment and not under a file, so it also serves
 //! clones, snapshots and what remains after a partial overwrite. Nothing here needs the volume key.
@@ -7,16 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
-use heliofs_proto::limits::{CORE_LEVEL_SMALL_DATA, INLINE_BYTES_MAX};
+use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
 use heliofs_proto::v1;
 use meta_core::records::{ExtentData, ExtentRecord, Record, SegmentRecord};
 use meta_core::{Corruption, View, keys, query};
+use prost::Message;
 
 use super::local::{self, KeyRange};
 use super::state::{Generation, State};
 use super::view::SnapshotView;
 
-/// Encoded inline extents by their local key.
+/// Longer locations are cut, so that a search need not begin at the start of the frame.
+pub(super) const RECORD_BYTES_MAX: u64 = 256 << 10;
+
+/// Encoded extents by their local key.
 pub(super) type Records = BTreeMap<Vec<u8>, Bytes>;
 
 /// A range of a decoded frame.
@@ -53,25 +58,75 @@ impl Span {
     /// The keys of all records that may overlap it.
     pub(super) fn keys(self, volume: VolumeId) -> KeyRange {
         let key = |offset| local::kept(volume, self.segment, self.frame, offset, 0);
-        let first = self.offset.saturating_sub(INLINE_BYTES_MAX as u64);
+        let first = self.offset.saturating_sub(RECORD_BYTES_MAX);
         (key(first), key(self.end()))
     }
 
-    /// Cuts the records under [`Self::keys`] to parts that are inside the span and do not overlap.
-    /// Each comes with its distance from the start of the span.
-    pub(super) fn parts(self, records: &Records) -> Result<Vec<(u64, ExtentRecord)>, Corruption> {
-        let (mut parts, mut next) = (Vec::new(), self.offset);
+    /// Cuts the records under [`Self::keys`] to the span. Each comes with its distance from the
+    /// start of the span. Data that was moved several times has several.
+    pub(super) fn pieces(self, records: &Records) -> Result<Vec<(u64, ExtentRecord)>, Corruption> {
+        let mut pieces = Vec::new();
         for (key, value) in records {
             let (_, start) = decode_key(key)?;
             let extent = ExtentRecord::decode(key, value)?;
-            let (from, to) = (start.max(next), self.end().min(start + extent.length));
+            let (from, to) = (
+                start.max(self.offset),
+                self.end().min(start + extent.length),
+            );
             if from < to {
-                parts.push((from - self.offset, extent.part(from - start, to - from)));
-                next = to;
+                pieces.push((from - self.offset, extent.part(from - start, to - from)));
             }
         }
-        Ok(parts)
+        Ok(pieces)
     }
+}
+
+/// Removes the overlaps of ordered pieces, and joins those that continue each other in a frame.
+fn parts(pieces: Vec<(u64, ExtentRecord)>) -> Vec<(u64, ExtentRecord)> {
+    let (mut parts, mut next) = (Vec::<(u64, ExtentRecord)>::new(), 0);
+    for (start, piece) in pieces {
+        let (from, to) = (start.max(next), start + piece.length);
+        if from >= to {
+            continue;
+        }
+        let part = piece.part(from - start, to - from);
+        match parts.last_mut() {
+            Some((_, last)) if from == next && continues(last, &part) => last.length += part.length,
+            _ => parts.push((from, part)),
+        }
+        next = to;
+    }
+    parts
+}
+
+fn continues(left: &ExtentRecord, right: &ExtentRecord) -> bool {
+    let spans = Span::of(left).zip(Span::of(right));
+    spans.is_some_and(|(a, b)| (a.segment, a.frame, a.end()) == (b.segment, b.frame, b.offset))
+}
+
+pub(super) fn decode_former(value: &[u8]) -> Result<v1::FormerSegment, Corruption> {
+    v1::FormerSegment::decode(value)
+        .map_err(|error| Corruption::Store(format!("a former segment: {error}")))
+}
+
+pub(super) fn former(
+    generation: &Generation,
+    volume: VolumeId,
+    segment: SegmentId,
+) -> Result<Option<v1::FormerSegment>, Corruption> {
+    let found = generation
+        .db
+        .get_pinned_cf(generation.local(), local::former(volume, segment));
+    let found = found.map_err(unreadable)?;
+    found.map(|value| decode_former(&value)).transpose()
+}
+
+/// A part of an extent that can be read without its segment.
+pub(crate) struct Restorable {
+    pub(crate) extent: v1::RestoredExtent,
+    /// The segment that it returns to, unless it is inline.
+    pub(crate) segment: Option<v1::Segment>,
+    length: u64,
 }
 
 fn decode_key(key: &[u8]) -> Result<(SegmentId, u64), Corruption> {
@@ -132,7 +187,7 @@ pub(super) fn identity(
 
 impl State {
     /// The segments that the replica bucket needs before the load in progress ends, because that
-    /// discards inline or kept data which they may contain. Blocks while it reads all extents.
+    /// discards the former place of data which they may contain. Blocks while it reads all extents.
     pub fn needed_before_load(&self, volume: VolumeId) -> Result<Vec<v1::CopyTask>, Corruption> {
         let generation = self.generation();
         let old = SnapshotView::new(&generation).uncached();
@@ -143,7 +198,8 @@ impl State {
         }
         let new = SnapshotView::incoming(&generation, volume);
         let kept = segments(&generation, volume)?;
-        let mut needed = query::displacing_segments(&old, &new, volume, &kept)?;
+        let written = self.position(volume).unwrap_or_default().seq;
+        let mut needed = query::replacing_segments(&old, &new, volume, &kept, written)?;
         if self.volume(volume).is_some_and(|it| !is_trusted(&it)) {
             needed.extend(kept);
         }
@@ -165,7 +221,7 @@ impl State {
         Ok(tasks)
     }
 
-    /// The segments for which inline data is kept.
+    /// The segments for which something is kept.
     pub(crate) fn kept_segments(
         &self,
         volume: VolumeId,
@@ -173,39 +229,57 @@ impl State {
         segments(&self.generation(), volume)
     }
 
-    /// Whether all of an extent can be restored from kept inline data.
+    /// Whether kept locations name this segment, so that its object must stay.
+    pub(crate) fn is_former(
+        &self,
+        volume: VolumeId,
+        segment: SegmentId,
+    ) -> Result<bool, Corruption> {
+        Ok(former(&self.generation(), volume, segment)?.is_some())
+    }
+
+    /// Whether all of an extent can be restored.
     pub(crate) fn is_kept(
         &self,
         volume: VolumeId,
         extent: &ExtentRecord,
     ) -> Result<bool, Corruption> {
-        let Some(span) = Span::of(extent) else {
-            return Ok(false);
-        };
-        let parts = span.parts(&read(&self.generation(), span.keys(volume))?)?;
-        Ok(parts.iter().map(|(_, part)| part.length).sum::<u64>() == span.length)
+        let parts = self.restorable(volume, Ino(0), 0, extent)?;
+        Ok(Span::of(extent).is_some()
+            && parts.iter().map(|it| it.length).sum::<u64>() == extent.length)
     }
 
-    /// The parts of a file's extent that can be restored from kept inline data.
+    /// The parts of a file's extent that are kept inline, or in an object of the replica bucket.
     pub(crate) fn restorable(
         &self,
         volume: VolumeId,
         ino: Ino,
         offset: u64,
         extent: &ExtentRecord,
-    ) -> Result<Vec<v1::RestoredExtent>, Corruption> {
+    ) -> Result<Vec<Restorable>, Corruption> {
         let Some(span) = Span::of(extent) else {
             return Ok(Vec::new());
         };
-        let parts = span.parts(&read(&self.generation(), span.keys(volume))?)?;
-        let restored = parts.into_iter().map(|(skip, part)| v1::RestoredExtent {
-            ino: ino.0,
-            offset: offset + skip,
-            segment: span.segment.0,
-            frame: span.frame,
-            // An extent ends within its frame.
-            frame_offset: (span.offset + skip) as u32,
-            record: part.encode(),
+        let generation = self.generation();
+        let mut pieces = span.pieces(&read(&generation, span.keys(volume))?)?;
+        let mut stored = BTreeMap::new();
+        for Span { segment, .. } in pieces.iter().filter_map(|(_, it)| Span::of(it)) {
+            let found = former(&generation, volume, segment)?.filter(|it| it.is_stored);
+            stored.extend(found.and_then(|it| Some((segment, it.segment?))));
+        }
+        pieces.retain(|(_, it)| Span::of(it).is_none_or(|it| stored.contains_key(&it.segment)));
+        let restored = parts(pieces).into_iter().map(|(skip, part)| Restorable {
+            extent: v1::RestoredExtent {
+                ino: ino.0,
+                offset: offset + skip,
+                segment: span.segment.0,
+                frame: span.frame,
+                // An extent ends within its frame.
+                frame_offset: (span.offset + skip) as u32,
+                record: part.encode(),
+            },
+            segment: Span::of(&part).and_then(|it| stored.get(&it.segment).copied()),
+            length: part.length,
         });
         Ok(restored.collect())
     }
@@ -234,6 +308,9 @@ mod tests {
             (key, inline(text).encode())
         });
         let expected = [(0, inline("cd")), (2, inline("ef")), (6, inline("ij"))];
-        assert_eq!(span.parts(&Records::from(records)).unwrap(), expected);
+        assert_eq!(
+            parts(span.pieces(&Records::from(records)).unwrap()),
+            expected
+        );
     }
 }

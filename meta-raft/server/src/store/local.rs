@@ -21,6 +21,8 @@
 //! | `C` volume, seq (u64), epoch (u32), segment | nothing: the segment is missing since that position, and may be copied |
 //! | `c` volume, segment | MissingSegment: this region's bucket lacks it |
 //! | `K` volume, segment, frame (u32), offset (u64), length (u64) | extent record: inline data that was moved to this place of a missing segment |
+//! | the same, former segment | extent record: the former location of that data; from feature version 18 on |
+//! | `F` volume, segment | FormerSegment: such records name it |
 //! | `O` volume | CopyState: how far this region's bucket is |
 //! | `H` volume | nothing: the volume's records lie in the upper half of the keys, with the highest bit set |
 //! | `I` volume | MirrorIncoming: a copy that is being loaded; its records lie in the half that is not in use |
@@ -66,6 +68,7 @@ const SLOT: u8 = b'L';
 const PENDING: u8 = b'C';
 const MISSING: u8 = b'c';
 const KEPT: u8 = b'K';
+const FORMER: u8 = b'F';
 const COPIES: u8 = b'O';
 const UPPER: u8 = b'H';
 const INCOMING: u8 = b'I';
@@ -79,7 +82,7 @@ const INDEX: u8 = b'E';
 const INDEX_CURSOR: u8 = b'e';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 21] = [
+const TAGS: [u8; 22] = [
     SILENCE_DISCARDED,
     TAKEN_BACK,
     INDEX,
@@ -97,6 +100,7 @@ const TAGS: [u8; 21] = [
     PENDING,
     MISSING,
     KEPT,
+    FORMER,
     COPIES,
     UPPER,
     INCOMING,
@@ -372,6 +376,16 @@ pub(super) fn kept_of(volume: VolumeId, segment: SegmentId) -> KeyRange {
 /// All inline data that is kept for a volume.
 pub(super) fn all_kept(volume: VolumeId) -> KeyRange {
     range(KEPT, volume)
+}
+
+/// A segment that kept locations name.
+pub(super) fn former(volume: VolumeId, segment: SegmentId) -> Vec<u8> {
+    key(FORMER, volume, &[&segment.0.to_be_bytes()])
+}
+
+/// All of them.
+pub(super) fn all_former(volume: VolumeId) -> KeyRange {
+    range(FORMER, volume)
 }
 
 /// How far this region's bucket is.

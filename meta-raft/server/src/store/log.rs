@@ -188,13 +188,15 @@ pub struct LogStore {
     inner: Arc<Inner>,
 }
 
+const WRITE_BUFFER_BYTES: u64 = 16 << 20;
+
 fn options(create: bool) -> Options {
     let mut options = tuning::options();
     options.create_if_missing(create);
     // `torn` has dropped an unfinished last record. Anything else is damage and must not be skipped.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     // Small: recent entries are read from `Tail`.
-    options.set_write_buffer_size(16 << 20);
+    options.set_write_buffer_size(WRITE_BUFFER_BYTES as usize);
     options.set_max_write_buffer_number(2);
     options.set_max_total_wal_size(128 << 20);
     options.set_compression_type(DBCompressionType::Lz4);
@@ -464,6 +466,19 @@ impl LogStore {
         self.done(|done| Job::Purge { upto, done }).await?;
         self.inner.shared.has_purged.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Keeps the write buffer within the size that the log may have. Its flush needs that much free
+    /// space at once, which the reserve of a small disk does not cover otherwise.
+    pub(crate) fn fit_write_buffer(&self, log_bytes_max: u64) -> Result<(), rocksdb::Error> {
+        if log_bytes_max >= WRITE_BUFFER_BYTES {
+            return Ok(());
+        }
+        let bytes = log_bytes_max.max(1 << 20).to_string();
+        self.inner
+            .shared
+            .db
+            .set_options(&[("write_buffer_size", &bytes)])
     }
 
     /// Frees the disk space of purged entries, also if nothing more is appended. Blocks.

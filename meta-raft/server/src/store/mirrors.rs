@@ -4,6 +4,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1;
 use meta_core::{Corruption, Sums, View, keys};
+use subtle::ConstantTimeEq;
 
 use super::local::Place;
 use super::state::State;
@@ -17,6 +18,13 @@ impl State {
     /// The lowest id above those of all volumes that this cluster has ever had or mirrored.
     pub(crate) fn next_volume_id(&self) -> u32 {
         self.memory().next_volume
+    }
+
+    /// The volume whose first bucket has this uuid. A drill copy does not count.
+    pub(crate) fn volume_of_origin(&self, origin: &str) -> Option<v1::Volume> {
+        let is_it = |own: &str| bool::from(own.as_bytes().ct_eq(origin.as_bytes()));
+        let mut all = self.volumes().into_iter();
+        all.find(|it| !origin.is_empty() && it.origin().is_some_and(is_it) && !it.is_drill())
     }
 
     /// What makes the volume a mirror; `None`: it is none, or does not exist.

@@ -2,6 +2,7 @@
 //! nothing is missing at the position that it calls complete.
 
 mod clock;
+mod former;
 mod kept;
 
 use std::collections::BTreeSet;
@@ -624,6 +625,7 @@ fn a_mirror_that_copies_slowly_costs_its_source_objects_and_no_log() {
             oldest: Some(before.into()),
             cluster_id: 5,
             core_level: 0,
+            ..Default::default()
         }));
     assert_eq!(source.region.state.slots_horizon(VOLUME), Some(before));
     assert_eq!(source.region.state.slots_index().unwrap(), None);

@@ -152,13 +152,15 @@ fn describe(writer: &Writer<'_>, volume: &v1::Volume) -> Result<(BackupCatalog, 
     }
     let checkpoints = index.checkpoints();
     let checkpoints = checkpoints.filter(|it| !expired.contains(&Name::Checkpoint(*it)));
-    let members = writer.term.source.node().raft.members().into_iter();
+    let node = writer.term.source.node();
+    let members = node.raft.members().into_iter();
     let catalog = BackupCatalog {
         volume: Some(public(volume)),
         retention: Some(retention),
         windows: windows.iter().map(Into::into).collect(),
         checkpoints: checkpoints.map(|it| it.position.into()).collect(),
         nodes: members.map(|member| member.address).collect(),
+        mirrors: meta_server::regions::mirrors(&node.state, &node.mirrors, writer.job.volume),
         separate_bucket: writer.job.separate.is_some(),
         secrets: bytes::Bytes::new(),
     };

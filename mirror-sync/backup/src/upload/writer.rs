@@ -60,6 +60,7 @@ impl Progress {
         let (progress, problems) = &mut *self.state.lock();
         change(progress);
         progress.problem = problems.values().next().cloned().unwrap_or_default();
+        progress.is_full = StoreError::tells_of_no_space(&progress.problem);
         self.source
             .publish_in(self.volume, self.epoch, progress.clone());
     }

@@ -149,6 +149,7 @@ impl Job<'_> {
                 Some(secrets) => secrets.nodes.clone(),
                 None => part.contents.catalog.nodes.clone(),
             },
+            mirrors: part.contents.catalog.mirrors.clone(),
             // Anyone who can write to the bucket can choose the addresses in the clear catalog.
             access: found.secrets.as_ref().map(|_| self.access.clone()),
         }

@@ -32,6 +32,7 @@ fn summary(info: BackupInfo) -> Backup {
     }
     Backup {
         problem: info.failure(),
+        is_full: info.is_full,
         age: info.age_seconds.map(Duration::from_secs_f64),
         bucket: info.bucket,
         retention: Duration::from_secs(info.retention_seconds),

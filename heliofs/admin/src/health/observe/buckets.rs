@@ -156,7 +156,8 @@ impl Round {
         if (check.credentials_expire, check.read_only_credentials_expire) == (0, 0) {
             *check = here;
         } else {
-            (check.outcome, check.detail) = (here.outcome, here.detail);
+            (check.outcome, check.detail, check.expiration) =
+                (here.outcome, here.detail, here.expiration);
         }
     }
 }

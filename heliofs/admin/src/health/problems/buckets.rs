@@ -54,6 +54,14 @@ pub(super) fn find(list: &mut List, region: &Region, volume: &Volume, now: Syste
                 detail,
             );
         }
+        if !check.expiration.is_empty() {
+            let title = format!("A lifecycle rule of the {bucket} deletes its objects");
+            let detail = format!(
+                "The store announces {}. Remove that rule.",
+                check.expiration
+            );
+            add(Level::Critical, "bucket-expiry", title, detail);
+        }
         for (credentials, expiry) in [
             ("credentials", check.credentials_expire),
             ("read-only credentials", check.read_only_credentials_expire),

@@ -143,6 +143,20 @@ impl Report {
                 .inspect_err(|failure| report.impact.unknown("incomplete files", failure))
                 .ok();
         }
+        match super::impact::read_only_mounts(target, here.id).await {
+            Ok(_)
+                if here
+                    .mirror
+                    .as_ref()
+                    .is_some_and(v1::MirrorOf::was_handed_over) => {}
+            Ok(mounts) => {
+                let detail = "would stay read-only; mount it again afterwards, or now with --follow-promotion";
+                mounts
+                    .iter()
+                    .for_each(|it| report.impact.add("mount", it, detail));
+            }
+            Err(failure) => report.impact.unknown("the mirror's own mounts", &failure),
+        }
         report.add_problems(target).await;
         Ok(report)
     }
@@ -262,6 +276,9 @@ impl Report {
                 }
                 self.loss = Loss::known(&status, applied);
                 if let Source::Asked(source) = source {
+                    self.require(
+                        succession::expect_no_writer(options, target, source, here, &status).await,
+                    );
                     self.require(expect_dead(&source.cluster, &source.volume, target, here).await);
                 }
                 (checks::forced(options, here), None)

@@ -64,8 +64,23 @@ pub(super) async fn expect_dead(
         {
             Ok(())
         }
-        Presence::Present(_) => Err(Error::new("the source responds: it is not dead")
-            .hint("omit --force: a planned promotion loses nothing")),
+        Presence::Present(theirs)
+            if !mirror.was_handed_over()
+                && theirs
+                    .mirror
+                    .as_ref()
+                    .is_some_and(|it| !it.was_handed_over()) =>
+        {
+            Err(
+                Error::new("the source responds: it is not dead, and is a mirror itself").hint(
+                    "promote that mirror, which this one then follows, or stop its nodes first",
+                ),
+            )
+        }
+        Presence::Present(_) => Err(Error::new("the source responds: it is not dead").hint(
+            "omit --force: a planned promotion loses nothing. If that fails because the source's \
+             bucket is lost, stop the source's nodes first",
+        )),
         // Without a majority nobody there is written to, and may be again: that is what the oath or the fence store is for.
         Presence::Unreachable(_) => Ok(()),
         // Nobody writes a volume that is not there. A successor may have it under another name.

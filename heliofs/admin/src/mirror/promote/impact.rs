@@ -16,6 +16,9 @@ use crate::cluster::tokens::hash;
 /// The name under which the nodes list their own secret.
 const CLUSTER_SECRET: &str = "cluster-secret";
 
+/// A node that is down must not delay a failover.
+const NODES_WITHIN: Duration = Duration::from_secs(1);
+
 /// What a forced promotion does to a source that is alive after all.
 pub(super) const SUPERSEDED: &str = "becomes read-only once it learns of the new epoch, even if \
     this mirror's slot was deleted; for a test copy, use `heliofs load --drill`";
@@ -259,6 +262,17 @@ impl Impact {
                 .push("missing objects: the mirror is still counting them".to_owned());
         }
     }
+}
+
+/// The mounts of a mirror that do not become writable when it is promoted, as `host:/path`.
+pub(super) async fn read_only_mounts(mirror: &Target, volume: u32) -> Result<Vec<String>> {
+    let answers = mirror.cluster.status_all_within(NODES_WITHIN).await;
+    let leader = nodes::leader(&answers).ok_or_else(|| Error::new("the mirror has no leader"))?;
+    let sessions = leader.sessions.iter();
+    let staying = sessions.filter(|it| it.volume == volume && it.follows_promotion == Some(false));
+    Ok(staying
+        .map(|it| format!("{}:{}", it.host, it.mount_point))
+        .collect())
 }
 
 fn rights(token: &v1::AccessToken) -> (TokenKind, bool, u64, &[String]) {

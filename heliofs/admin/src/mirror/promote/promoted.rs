@@ -98,6 +98,9 @@ pub struct Begun {
     /// What else was given up, such as commits that the backup has or the fence store.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The mounts of this region that stay read-only until they are mounted again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub read_only_mounts: Vec<String>,
     /// The files that need objects of the source bucket. Only a forced promotion searches for them.
     /// `None` before the search, and if it failed.
     #[serde(flatten, serialize_with = "incomplete::as_fields")]
@@ -152,7 +155,11 @@ impl Loss {
         let Some(head) = status.source_head.map(Position::from) else {
             return Self::Unknown;
         };
-        let silent = Duration::from_millis(status.contact_ms.unwrap_or_default());
+        // A source that is a mirror had heard of the writer still earlier.
+        let Some(upstream) = status.upstream.as_ref().map_or(Some(0), |it| it.lag_ms) else {
+            return Self::Unknown;
+        };
+        let silent = Duration::from_millis(status.contact_ms.unwrap_or_default() + upstream);
         Self::Known {
             entries: head.seq.saturating_sub(last.seq),
             head,
@@ -207,13 +214,22 @@ impl std::fmt::Display for Loss {
                 head,
                 silent,
                 last_heard,
-            } => write!(
-                f,
-                "lost: at least {entries} entries, which the source was known to have (up to {head}); it was last heard of at {}, \
-                 {:.1} s ago, and any changes that it acknowledged after that are also lost and cannot be counted",
-                clock(*last_heard),
-                silent.as_secs_f64()
-            ),
+            } => {
+                let (time, ago) = (clock(*last_heard), silent.as_secs_f64());
+                match entries {
+                    0 => write!(
+                        f,
+                        "lost: any changes that the source made after {time} ({ago:.1} s ago). It was \
+                         last heard of then, and the mirror has all earlier ones"
+                    ),
+                    _ => write!(
+                        f,
+                        "lost: {} up to {head}, and any that the source made after {time} \
+                         ({ago:.1} s ago), when it was last heard of",
+                        crate::health::text::count(*entries, "change")
+                    ),
+                }
+            }
             Self::Unknown => write!(
                 f,
                 "lost: not known; the mirror's leader has had no contact with the source since its election, and any \
@@ -242,8 +258,10 @@ mod tests {
         assert_eq!(shown["lost_entries_known"], 12);
         assert_eq!(shown["source_known_up_to"], "2:50");
         assert_eq!(shown["source_silent_ms"], 7000);
-        assert!(loss.to_string().contains("at least 12 entries"), "{loss}");
+        assert!(loss.to_string().contains("12 changes up to 2:50"), "{loss}");
         assert!(loss.to_string().contains("7.0 s ago"), "{loss}");
+        let none_known = Loss::known(&status, at(50).into()).to_string();
+        assert!(none_known.contains("has all earlier ones"), "{none_known}");
         status.source_head = None;
         let loss = Loss::known(&status, at(38).into());
         let shown = json!(loss);
@@ -267,6 +285,7 @@ mod tests {
             fenced: true,
             lease_waited_ms: 3,
             warnings: Vec::new(),
+            read_only_mounts: Vec::new(),
             incomplete: None,
             search_error: Some(Error::new("timed out")),
         };

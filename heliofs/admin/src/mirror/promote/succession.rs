@@ -1,10 +1,12 @@
 //! Asks the lineage whether a mirror may succeed its source, and what that would give up.
 
+use futures::future::join_all;
 use heliofs_backup::lineage::{Claim, Lineage, Owner, Standing, evidence};
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
+use meta_client::lineage::{Role, role};
 
 use super::{Options, Reached, checks};
 use crate::volume::fencing::takeover;
@@ -60,6 +62,48 @@ pub(super) async fn forced(
             .hint("nothing was changed; if that region is dead too, use --even-if-superseded"));
     }
     Ok(lineage)
+}
+
+/// Asks the regions behind a source that is a mirror itself, and returns the latest epoch that they
+/// know of.
+///
+/// Errors: one of them accepts writes, or knows of another region that was promoted.
+pub(super) async fn expect_no_writer(
+    options: &Options,
+    target: &Target,
+    source: &Target,
+    here: &v1::Volume,
+    status: &v1::MirrorStatus,
+) -> Result<u32> {
+    let regions = status.upstream.clone().unwrap_or_default().regions;
+    let origin = here.origin().unwrap_or_default();
+    let asked = regions
+        .iter()
+        .map(|it| role(&it.url, origin, source.cluster.options()));
+    let mut latest = 0;
+    for (region, role) in regions.iter().zip(join_all(asked).await) {
+        let state = match role {
+            Role::Writer(_) => "accepts writes".to_owned(),
+            Role::Unknown(why) if Some(region) == regions.last() => format!("responds ({why})"),
+            Role::ReadOnly(epoch) => {
+                latest = latest.max(epoch);
+                continue;
+            }
+            Role::Unknown(_) | Role::Absent | Role::Silent(_) => continue,
+        };
+        let (writer, mirror) = (&region.url, &target.url);
+        let why =
+            format!("the source was only a mirror, and the region behind it, {writer}, {state}");
+        return Err(Error::new(why).hint(format!(
+            "nothing was changed; `heliofs mirror rejoin {mirror} --of {writer}` follows that region directly"
+        )));
+    }
+    if latest > here.position.unwrap_or_default().epoch && !options.even_if_superseded {
+        let why = format!("another region has already continued the volume in epoch {latest}");
+        return Err(Error::new(why)
+            .hint("nothing was changed; if that region is dead too, use --even-if-superseded"));
+    }
+    Ok(latest)
 }
 
 /// The latest epoch whose writer the fence store can stop. A promotion may have bypassed it.

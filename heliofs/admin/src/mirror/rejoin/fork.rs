@@ -26,7 +26,12 @@ pub(super) async fn find(
     let [ours, theirs] = [old, new].map(|it| it.position.unwrap_or_default().epoch);
     let (here, there) = tokio::try_join!(target.cluster.status(), successor.cluster.status())?;
     let is_peer = theirs == ours && ours > 0 && new.mirror.is_none();
-    if theirs <= ours && !is_peer || here.cluster_id == there.cluster_id {
+    // A mirror may move to the writer of its own epoch, or get another token for its source. It
+    // checks that history itself.
+    let follows = old.mirror.as_ref().filter(|it| !it.was_handed_over());
+    let is_upstream = theirs == ours
+        && follows.is_some_and(|it| new.mirror.is_none() || it.source_cluster == there.cluster_id);
+    if theirs <= ours && !is_peer && !is_upstream || here.cluster_id == there.cluster_id {
         return Err(Error::new(format!(
             "{} has no later epoch than {}: it was not promoted",
             successor.url, target.url

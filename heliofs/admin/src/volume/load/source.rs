@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use blockstore::Bucket;
+use futures::future::join_all;
 use heliofs_backup::lineage::evidence::{self, Survey};
 use heliofs_backup::lineage::{Claim, Lineage, Standing};
 use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1;
 use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::lineage::{Role, role};
 use meta_client::{Cluster, ClusterOptions};
 
 use super::LoadMode;
@@ -28,6 +30,7 @@ pub(crate) struct Former {
     pub(crate) uuid: String,
     pub(crate) epoch: u32,
     pub(crate) nodes: Vec<String>,
+    pub(crate) mirrors: Vec<v1::RegionAddress>,
     /// Admin access to it. `None` means that the addresses must not be sent a token.
     pub(crate) access: Option<Lazy<ClusterAccess>>,
 }
@@ -59,13 +62,18 @@ impl<'a> Succession<'a> {
         bucket: &'a Bucket,
         own: &'a Cluster,
     ) -> Result<Self> {
+        let mut mirrors = Mirrors::default();
         if matches!(mode, LoadMode::Checked | LoadMode::SourceIsDead) {
-            expect_gone(mode, &former, own).await?;
+            let (gone, unpromoted) =
+                tokio::join!(expect_gone(mode, &former, own), ask_mirrors(&former, own));
+            gone?;
+            mirrors = unpromoted?;
         }
         bucket.check_marker(&former.uuid).await?;
         // No consent replaces these markers, because the new epoch must be above theirs.
         let mut lineage = evidence::markers(bucket).await?;
         lineage.merge(survey.lineage);
+        lineage.saw_epoch(mirrors.latest_epoch, None);
         if mode == LoadMode::Checked {
             let end = Position {
                 epoch: Epoch(former.epoch),
@@ -78,7 +86,7 @@ impl<'a> Succession<'a> {
             {
                 expect_successor_gone(bucket, epoch, own).await?;
             }
-            if let Some(doubt) = survey.doubts.first() {
+            if let Some(doubt) = survey.doubts.first().or(mirrors.doubt.as_ref()) {
                 let why = format!("cannot tell whether a mirror was promoted: {doubt}");
                 return Err(Error::new(why).hint(CONSENT));
             }
@@ -215,6 +223,49 @@ impl<'a> Succession<'a> {
         lineage::announce(self.own, name, self.epoch, self.lineage, &buckets).await;
         Ok(())
     }
+}
+
+/// What the former cluster's mirrors say.
+#[derive(Default)]
+struct Mirrors {
+    latest_epoch: u32,
+    /// Why one of them may have been promoted.
+    doubt: Option<String>,
+}
+
+/// A mirror with read-only credentials cannot record its promotion in the former cluster's bucket.
+///
+/// Errors: one of them accepts writes.
+async fn ask_mirrors(former: &Former, own: &Cluster) -> Result<Mirrors> {
+    let origin = heliofs_proto::lineage::origin(&former.uuid);
+    let asked = former
+        .mirrors
+        .iter()
+        .map(|it| role(&it.url, origin, own.options()));
+    let mut found = Mirrors::default();
+    for (mirror, role) in former.mirrors.iter().zip(join_all(asked).await) {
+        match role {
+            Role::Writer(epoch) => {
+                let why = format!(
+                    "the mirror {} has continued the volume in epoch {epoch}",
+                    mirror.url
+                );
+                return Err(Error::new(why).hint(
+                    "nothing was changed. To bring this region back, make it a mirror of that one. \
+                     For a test, use --drill. --force takes the volume over anyway",
+                ));
+            }
+            Role::ReadOnly(epoch) => found.latest_epoch = found.latest_epoch.max(epoch),
+            Role::Absent => {}
+            Role::Silent(why) | Role::Unknown(why) => {
+                let (cluster, url) = (mirror.cluster_id, &mirror.url);
+                found.doubt = Some(format!(
+                    "the cluster {cluster:08x} {url} does not say ({why})"
+                ));
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// The former nodes say nothing about a cluster that continued the volume in the later `epoch`.

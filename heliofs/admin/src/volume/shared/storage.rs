@@ -146,7 +146,14 @@ pub(crate) async fn qualify(bucket: &blockstore::Bucket, storage: &StorageConfig
             return error.context(doing).hint(hint);
         }
         error.context("store a test object of a segment's size and read a range of it")
-    })
+    })?;
+    if let Some(expiration) = bucket.announced_expiration() {
+        tracing::warn!(
+            expiration,
+            "a lifecycle rule of the bucket will delete the volume's objects; remove that rule"
+        );
+    }
+    Ok(())
 }
 
 /// Fails for a URL that has lost a slash or its scheme. As a relative path, it would put the data on

@@ -65,6 +65,12 @@ pub(super) struct Client {
     pub(super) name: String,
     /// With the volume.
     pub(super) url: String,
+    /// The volume in the other regions, if this one accepts writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) others: Vec<String>,
+    /// This region is a mirror, and the mount becomes writable when it is promoted.
+    #[serde(default)]
+    pub(super) is_mirror: bool,
     /// A volume token.
     pub(super) token: String,
     pub(super) ca: String,

@@ -1,6 +1,7 @@
 //! `heliofs init client`: issues a volume token, and writes the files that carry it to clients.
 
 use clap::Args;
+use heliofs_admin::volume::deployment;
 
 use super::bundle::{Bundle, Client};
 use super::issue::Request;
@@ -53,10 +54,23 @@ pub(super) async fn run(options: &Options, json: bool, report: &mut Report) -> O
     };
     let _lock = secrets.lock()?;
     let token = request.issue(secrets, json, report).await?;
+    let url = |region: &String| {
+        secrets
+            .layout(region)
+            .map(|it| format!("{}/{volume}", it.url()))
+    };
     for region in &regions {
+        let volumes = deployment::volumes(&secrets.connect(region)?).await?;
+        let is_mirror = volumes
+            .iter()
+            .any(|it| it.name == *volume && it.mirror.is_some());
+        // A mount that names several clusters uses the writer, and a mirror's clients should not.
+        let others = regions.iter().filter(|it| *it != region && !is_mirror);
         let client = Client {
             name: format!("{region}-{name}"),
-            url: format!("{}/{volume}", secrets.layout(region)?.url()),
+            url: url(region)?,
+            others: others.map(url).collect::<Outcome<_>>()?,
+            is_mirror,
             token: token.clone(),
             ca: secrets.read("ca.pem")?,
         };

@@ -60,9 +60,17 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
         format!("token-file={token_file}"),
         format!("tls-ca={ca_file}"),
     ];
+    let mut urls = vec![client.url];
+    if !options.options.iter().any(|it| it == "writeback") {
+        urls.extend(client.others);
+        mount_options.extend(client.is_mirror.then(|| "follow-promotion".to_owned()));
+    } else if client.is_mirror || !client.others.is_empty() {
+        let note = "with the option writeback, this mount does not follow a promotion";
+        report.done.push(note.to_owned());
+    }
     mount_options.extend(options.options.iter().cloned());
     let entry = fstab::Entry {
-        url: client.url,
+        url: urls.join(","),
         directory: directory.clone(),
         options: mount_options,
     };

@@ -172,6 +172,7 @@ fn row(attempt: &Attempt) -> [String; 6] {
         Attempt::Succeeded(Promoted::Begun(it)) => {
             let lost = match it.loss {
                 Loss::None => "0".to_owned(),
+                Loss::Known { entries: 0, .. } => "none known".to_owned(),
                 Loss::Known { entries, .. } => format!("at least {entries}"),
                 Loss::Unknown => "not known".to_owned(),
             };
@@ -205,6 +206,11 @@ fn print_promoted(promoted: &Promoted) -> Outcome {
         "{} is written here from {} on; the last position replicated from the source is {}",
         begun.volume, begun.first, begun.last
     ))?;
+    for mount in &begun.read_only_mounts {
+        output::line(format_args!(
+            "{mount} stays read-only: mount it again to write there"
+        ))?;
+    }
     if !begun.forced {
         return Ok(());
     }

@@ -156,6 +156,8 @@ fn print(mirrors: &[Mirror]) -> Outcome {
             from(mirror),
             if is_retired {
                 "the former source's bucket is retired".to_owned()
+            } else if let (Some(error), "") = (&mirror.copy_error, mirror.detail.as_str()) {
+                format!("cannot copy: {error}")
             } else {
                 mirror.detail.clone()
             },

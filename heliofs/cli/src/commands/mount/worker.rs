@@ -168,7 +168,12 @@ impl Starting {
             .await;
         running.while_("report to the mount's keeper")?;
         if is_first {
-            announce(&mounted.fs().session().regions()[0].volume, &note, json)?;
+            announce(
+                &mounted.fs().session().regions()[0].volume,
+                mounted.fs(),
+                &note,
+                json,
+            )?;
         }
         let upgrader = Upgrader::new(
             self.link,
@@ -198,7 +203,7 @@ impl Starting {
         };
         options.inherit_mode(&self.start.identity)?;
         options.take_options(&self.start.options)?;
-        options.use_saved()?;
+        options.use_saved(self.start.identity.is_empty())?;
         log::start(Role::Service, cli.verbose, options.log_file().as_deref())?;
         Ok((options, cli.json))
     }

@@ -104,10 +104,12 @@ impl Target for NodeTarget {
     }
 
     fn complete(&self, volume: VolumeId) -> Position {
-        self.0.state.complete(volume).unwrap_or_else(|error| {
-            tracing::warn!(%volume, %error, "cannot read the copy backlog");
-            Position::START
-        })
+        meta_server::regions::complete(&self.0.state, &self.0.mirrors, volume).unwrap_or_else(
+            |error| {
+                tracing::warn!(%volume, %error, "cannot read the copy backlog");
+                Position::START
+            },
+        )
     }
 
     fn oldest_in_use(&self, volume: VolumeId) -> Position {

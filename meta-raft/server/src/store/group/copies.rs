@@ -90,12 +90,14 @@ impl Group<'_, '_> {
                 continue;
             }
             let record = SegmentRecord::decode(&change.key, new)?;
+            let old = self.missing(volume, segment)?;
+            // A restoration may bring back a segment that is still being copied for the target.
+            let since = old.as_ref().map_or(at, |old| position(old.since));
             let missing = v1::MissingSegment {
                 // The ids that a mount had left are used; its object may be in either bucket.
                 look: segment.epoch() != at.epoch,
-                ..missing_since(at, &record)
+                ..missing_since(since, &record)
             };
-            let old = self.missing(volume, segment)?;
             self.set_missing(volume, segment, old.as_ref(), Some(missing));
         }
         Ok(())
@@ -166,7 +168,7 @@ impl Group<'_, '_> {
         }
     }
 
-    /// A segment was freed because its data is inline again. A target must not wait for it, since
+    /// A segment was freed because its data is at its former place again. A target must not wait for it, since
     /// its bucket may be lost.
     pub(super) fn stop_copying(
         &mut self,
@@ -229,6 +231,7 @@ impl Group<'_, '_> {
     pub(super) fn second_bucket(&mut self, ask: &v1::SecondBucket) -> Answer {
         let volume = VolumeId(ask.volume);
         let known = self.memory.known(volume)?;
+        let mut is_refilled = false;
         if let Some(own) = &ask.own {
             let storage = known.record.storage.as_ref();
             let same = storage.is_some_and(|storage| storage.uuid == own.uuid);
@@ -247,7 +250,8 @@ impl Group<'_, '_> {
                     mirror.shared = false;
                 }
             }
-            if !same || ask.emptied {
+            is_refilled = !same || ask.emptied;
+            if is_refilled {
                 begin_walk(&mut known.copies);
             }
         }
@@ -258,6 +262,9 @@ impl Group<'_, '_> {
             known.copies.walks += 1;
             known.copies.walk = known.copies.walks;
             known.copies.walked = 0;
+        }
+        if is_refilled {
+            self.forget_stored_formers(volume)?;
         }
         self.copies_changed.insert(volume);
         self.put_volume(volume);
@@ -284,6 +291,7 @@ impl Group<'_, '_> {
             let check = state.check.get_or_insert_default();
             check.ended = check.ended.max(time.0);
             if first {
+                state.walk_ended = Some(head.into());
                 // What was freed before the walk came to it was not copied, and nobody knows what that was.
                 self.leave_gap(volume, Position::START, head);
             }
@@ -332,9 +340,10 @@ impl Group<'_, '_> {
         let head = known.digest.position;
         self.copies_changed.insert(volume);
         for segment in report.stored.iter().copied().map(SegmentId) {
+            self.set_former_stored(volume, segment, true)?;
             match self.missing(volume, segment)? {
                 Some(old) => {
-                    self.release_kept(volume, segment)?;
+                    self.release_kept(volume, segment, time)?;
                     self.set_missing(volume, segment, Some(&old), None);
                     let copies = &mut self.memory.known(volume)?.copies;
                     copies.copied_segments += 1;
@@ -373,6 +382,7 @@ impl Group<'_, '_> {
         }
         for lost in &report.lost {
             let segment = SegmentId(lost.segment);
+            self.set_former_stored(volume, segment, false)?;
             let old = self.missing(volume, segment)?;
             let Some(record) = self.segment(volume, segment)? else {
                 continue;

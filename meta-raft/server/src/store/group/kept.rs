@@ -1,16 +1,17 @@
-//! Keeps the inline data that a replayed move displaces, until its segment is copied or freed.
+//! Keeps the inline data or the location that a replayed move displaces, until the new segment is
+//! copied or freed.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
-use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
+use heliofs_proto::ids::{Ino, SegmentId, UnixNanos, VolumeId};
+use heliofs_proto::limits::{CORE_LEVEL_FORMER_LOCATIONS, CORE_LEVEL_SMALL_DATA};
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::records::{ExtentData, ExtentRecord, Record};
 use meta_core::{Applied, Change, Corruption, keys, query};
 
 use super::{ApplyError, Group};
-use crate::store::kept::{self, Records, Span};
+use crate::store::kept::{self, RECORD_BYTES_MAX, Records, Span};
 use crate::store::local::{self, KeyRange};
 use crate::store::view::SnapshotView;
 
@@ -29,15 +30,25 @@ impl Group<'_, '_> {
         match &command.op {
             _ if applied.reply.error() != FsError::None => {}
             Some(Op::Relocate(op)) if mirrored => self.keep_moved(volume, op, &applied.changes)?,
-            Some(Op::RestoreInline(op)) if !mirrored => {
+            Some(Op::RestoreInline(op)) if mirrored => {
+                for each in &op.extents {
+                    let record = ExtentRecord::decode(&[], &each.record)?;
+                    let Some(to) = Span::of(&record) else {
+                        continue;
+                    };
+                    let from = span(each.segment, each.frame, each.frame_offset, to.length);
+                    self.keep_location(volume, from, to, &applied.changes)?;
+                }
+            }
+            Some(Op::RestoreInline(op)) => {
                 for segment in &op.finished {
-                    self.release_kept(volume, SegmentId(*segment))?;
+                    self.release_kept(volume, SegmentId(*segment), applied.time)?;
                 }
             }
             _ => {}
         }
         for segment in &applied.freed {
-            self.release_kept(volume, *segment)?;
+            self.release_kept(volume, *segment, applied.time)?;
         }
         Ok(())
     }
@@ -48,42 +59,93 @@ impl Group<'_, '_> {
         op: &v1::Relocate,
         changes: &[Change],
     ) -> Result<(), ApplyError> {
-        if !self.may_keep(volume)? {
+        if !self.has_level(volume, CORE_LEVEL_SMALL_DATA)? {
             return Ok(());
         }
         for each in &op.inline {
-            let to = Span {
-                segment: SegmentId(each.to_segment),
-                frame: each.to_frame,
-                offset: each.to_frame_offset.into(),
-                length: each.length,
-            };
+            let to = span(
+                each.to_segment,
+                each.to_frame,
+                each.to_frame_offset,
+                each.length,
+            );
             if self.may_lack(volume, to.segment)? {
                 self.keep(volume, to, displaced(volume, each, changes)?)?;
             }
         }
         for each in &op.moves {
-            let span = |segment, frame, offset: u32| Span {
-                segment: SegmentId(segment),
-                frame,
-                offset: offset.into(),
-                length: each.length,
-            };
-            let from = span(each.from_segment, each.from_frame, each.from_frame_offset);
-            let to = span(each.to_segment, each.to_frame, each.to_frame_offset);
-            let parts = from.parts(&self.kept_in(volume, from.keys(volume))?)?;
-            // Compacted data is kept twice until its old segment is freed.
-            if !parts.is_empty() && self.may_lack(volume, to.segment)? {
-                self.keep(volume, to, parts)?;
-            }
+            let from = span(
+                each.from_segment,
+                each.from_frame,
+                each.from_frame_offset,
+                each.length,
+            );
+            let to = span(
+                each.to_segment,
+                each.to_frame,
+                each.to_frame_offset,
+                each.length,
+            );
+            self.keep_location(volume, from, to, changes)?;
         }
         Ok(())
     }
 
-    /// Below this feature version, the cluster may have nodes that keep nothing.
-    fn may_keep(&self, volume: VolumeId) -> Result<bool, ApplyError> {
+    /// Keeps `from` for `to`, and all that is kept for `from`. Any of those objects may be the one
+    /// that reaches the replica bucket.
+    fn keep_location(
+        &mut self,
+        volume: VolumeId,
+        from: Span,
+        to: Span,
+        changes: &[Change],
+    ) -> Result<(), ApplyError> {
+        if !self.may_lack(volume, to.segment)? {
+            return Ok(());
+        }
+        let mut pieces = Vec::new();
+        for (skip, piece) in from.pieces(&self.kept_in(volume, from.keys(volume))?)? {
+            let is_useful = match Span::of(&piece) {
+                Some(it) => it.segment != to.segment && self.may_get_former(volume, it.segment)?,
+                None => true,
+            };
+            pieces.extend(is_useful.then_some((skip, piece)));
+        }
+        if self.has_level(volume, CORE_LEVEL_FORMER_LOCATIONS)?
+            && self.hold_former(volume, from.segment, changes)?
+        {
+            let starts = (0..from.length).step_by(RECORD_BYTES_MAX as usize);
+            pieces.extend(starts.map(|skip| {
+                let data = ExtentData::Segment {
+                    segment: from.segment,
+                    frame: from.frame,
+                    // A move ends within its frame.
+                    frame_offset: (from.offset + skip) as u32,
+                };
+                let length = RECORD_BYTES_MAX.min(from.length - skip);
+                (
+                    skip,
+                    ExtentRecord {
+                        length,
+                        seq: 0,
+                        data,
+                    },
+                )
+            }));
+        }
+        self.keep(volume, to, pieces)
+    }
+
+    /// Below such a feature version, the cluster may have nodes that keep less.
+    fn has_level(&self, volume: VolumeId, level: u32) -> Result<bool, ApplyError> {
         let settings = query::settings(&self.overlay, volume)?;
-        Ok(settings.is_some_and(|it| it.core_level >= CORE_LEVEL_SMALL_DATA))
+        Ok(settings.is_some_and(|it| it.core_level >= level))
+    }
+
+    /// After a load, a segment is listed as missing only once the scan has reached it.
+    pub(super) fn is_unscanned(&self, volume: VolumeId, segment: SegmentId) -> bool {
+        let copies = self.memory.volumes.get(&volume).map(|known| &known.copies);
+        copies.is_some_and(|it| it.first_walk && it.walked < segment.0)
     }
 
     /// Whether a segment is in use, and not known to be in the replica bucket.
@@ -91,10 +153,7 @@ impl Group<'_, '_> {
         if let Some(missing) = self.missing(volume, segment)? {
             return Ok(missing.freed.is_none());
         }
-        // After a load, a segment is listed as missing only once the scan has reached it.
-        let copies = self.memory.volumes.get(&volume).map(|known| &known.copies);
-        let is_unscanned = copies.is_some_and(|it| it.first_walk && it.walked < segment.0);
-        Ok(is_unscanned && self.segment(volume, segment)?.is_some())
+        Ok(self.is_unscanned(volume, segment) && self.segment(volume, segment)?.is_some())
     }
 
     /// Stores parts of a span. There is no limit, because replay waits for free disk space.
@@ -105,15 +164,20 @@ impl Group<'_, '_> {
         parts: Vec<(u64, ExtentRecord)>,
     ) -> Result<(), ApplyError> {
         // The moves of a file and of its clone may name the same span.
-        let present = self.kept_in(volume, span.keys(volume))?;
+        let mut present = self.kept_in(volume, span.keys(volume))?;
         let mut total = self.kept_bytes(volume);
         for (skip, part) in parts {
             let offset = span.offset + skip;
-            let key = local::kept(volume, span.segment, span.frame, offset, part.length);
-            if present.contains_key(&key) {
+            let mut key = local::kept(volume, span.segment, span.frame, offset, part.length);
+            let former = Span::of(&part).map(|it| it.segment);
+            key.extend(former.iter().flat_map(|it| it.0.to_be_bytes()));
+            let value = part.encode();
+            if present.insert(key.clone(), value.clone()).is_some() {
                 continue;
             }
-            let value = part.encode();
+            if let Some(former) = former {
+                self.refer_to_former(volume, former)?;
+            }
             total += size(&key, &value);
             self.put_local(&key, &value);
             self.kept.insert(key, Some(value));
@@ -127,9 +191,13 @@ impl Group<'_, '_> {
         &mut self,
         volume: VolumeId,
         segment: SegmentId,
+        time: UnixNanos,
     ) -> Result<(), ApplyError> {
         // One by one, because many range deletions would slow down all reads of local records.
         for (key, value) in self.kept_in(volume, local::kept_of(volume, segment))? {
+            if let Some(former) = Span::of(&ExtentRecord::decode(&key, &value)?) {
+                self.release_former(volume, former.segment, time)?;
+            }
             let left = self.kept_bytes(volume).saturating_sub(size(&key, &value));
             self.set_kept_bytes(volume, left);
             self.delete_local(&key);
@@ -157,6 +225,7 @@ impl Group<'_, '_> {
                 );
             }
             self.delete_local_range(local::all_kept(volume));
+            self.delete_local_range(local::all_former(volume));
             self.set_kept_bytes(volume, 0);
             return Ok(());
         }
@@ -165,13 +234,18 @@ impl Group<'_, '_> {
         for segment in kept::segments(generation, volume)? {
             let loaded = kept::identity(&copy, volume, segment)?;
             if loaded != kept::identity(&self.overlay, volume, segment)? {
-                self.release_kept(volume, segment)?;
+                // The load empties the deletion queue, so the time does not matter.
+                self.release_kept(volume, segment, UnixNanos(0))?;
             }
         }
         Ok(())
     }
 
-    fn kept_in(&self, volume: VolumeId, (from, to): KeyRange) -> Result<Records, Corruption> {
+    pub(super) fn kept_in(
+        &self,
+        volume: VolumeId,
+        (from, to): KeyRange,
+    ) -> Result<Records, Corruption> {
         if self.kept_bytes(volume) == 0 {
             return Ok(Records::new());
         }
@@ -185,7 +259,7 @@ impl Group<'_, '_> {
         Ok(records)
     }
 
-    fn kept_bytes(&self, volume: VolumeId) -> u64 {
+    pub(super) fn kept_bytes(&self, volume: VolumeId) -> u64 {
         let known = self.memory.volumes.get(&volume);
         known.map_or(0, |known| known.copies.kept_inline_bytes)
     }
@@ -195,6 +269,15 @@ impl Group<'_, '_> {
             known.copies.kept_inline_bytes = bytes;
             self.copies_changed.insert(volume);
         }
+    }
+}
+
+fn span(segment: u64, frame: u32, offset: u32, length: u64) -> Span {
+    Span {
+        segment: SegmentId(segment),
+        frame,
+        offset: offset.into(),
+        length,
     }
 }
 

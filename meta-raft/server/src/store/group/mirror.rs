@@ -461,6 +461,10 @@ impl<'e> Group<'_, 'e> {
         for slot in slots.values_mut() {
             // Its own mirrors have another history, or other places of it.
             "the volume was reloaded".clone_into(&mut slot.invalid);
+            if !goes_on {
+                (slot.began, slot.confirmed) = (Some(head.position.into()), None);
+                (slot.commit_seqs, slot.commit_seconds) = Default::default();
+            }
             self.put_local(&local::slot(volume, &slot.name), &slot.encode_to_vec());
         }
         self.memory.dirty.remove(&volume);

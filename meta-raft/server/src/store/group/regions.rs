@@ -53,6 +53,11 @@ impl Group<'_, '_> {
         let mut record = known.regions.clone();
         let former = &mut record.former_sources;
         former.retain(|it| Some(it.cluster_id) != now && it.cluster_id != before.source_cluster);
+        if now.is_none() {
+            // The writer is behind a source that was a mirror, and that source may never return.
+            former.retain(|it| !record.upstream.contains(it));
+            former.splice(0..0, record.upstream.iter().cloned());
+        }
         if before.source_cluster != 0 {
             former.insert(
                 0,

@@ -36,7 +36,9 @@ impl Group<'_, '_> {
             return Ok(LocalReply::Slot(Box::new(before.clone()), false));
         }
         let now = Some(v1::Position::from(known.digest.position));
-        let slot = v1::MirrorSlot {
+        let mut slot = v1::MirrorSlot {
+            began: now,
+            url: before.map(|before| before.url.clone()).unwrap_or_default(),
             applied: now,
             complete: now,
             oldest: now,
@@ -51,7 +53,20 @@ impl Group<'_, '_> {
             reported: time.0,
             ..asked.clone()
         };
+        slot.note_commit(known.digest.position, known.digest.time);
         self.put_slot(slot, true)
+    }
+
+    /// Has the volume's slots note the time of a commit.
+    pub(super) fn note_commit(&mut self, volume: VolumeId, position: Position, time: UnixNanos) {
+        let known = self.memory.volumes.get_mut(&volume);
+        for slot in known.into_iter().flat_map(|it| it.slots.values_mut()) {
+            if slot.note_commit(position, time) {
+                let key = local::slot(volume, &slot.name);
+                self.batch
+                    .put_cf(self.generation.local(), key, slot.encode_to_vec());
+            }
+        }
     }
 
     /// A mirror says how far it is. Positions never go back: a report may arrive late.
@@ -68,6 +83,11 @@ impl Group<'_, '_> {
         later(&mut slot.oldest, report.oldest);
         slot.reported = slot.reported.max(time.0);
         slot.cluster_id = report.cluster_id;
+        if let Some(applied) = report.applied.filter(|_| report.applied_time != 0) {
+            let applied = (applied.into(), UnixNanos(report.applied_time));
+            slot.note_report(applied, (known.digest.position, known.digest.time));
+            slot.url.clone_from(&report.url);
+        }
         self.put_slot(slot, false)
     }
 

@@ -138,6 +138,7 @@ fn only_ranges_that_still_refer_to_the_segment_are_restored() {
         let op = v1::RestoreInline {
             extents,
             finished: Vec::new(),
+            ..Default::default()
         };
         world.command(Op::RestoreInline(op)).value
     };
