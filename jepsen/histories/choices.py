@@ -8,19 +8,24 @@ from .steps import FILES, MARKS, Step, parse_step
 
 # Other commands would only wait for their timeouts.
 DURING_OUTAGE = ("repair", "stop", "boot", "promote", "force")
+FORMAT_OPTIONS = ("encrypted", "no-backup", "read-only", "three")
+WITH_BROKEN_REPLICA = ("repair", "write", "compact")
 
 
 def possible(model: Model) -> list[Step]:
-    """Includes mistakes that heliofs must reject, but no takeover while the owner runs."""
-    if model.destroyed:
+    """Includes mistakes that heliofs must reject, but no takeover with a false consent."""
+    if model.destroyed or model.survivor:
         return []
     if model.number == 1:
-        forms = _variants(("format fenced", "format unfenced"), "encrypted", "no-backup", "three")
+        forms = _variants(("format fenced", "format unfenced"), *FORMAT_OPTIONS)
         return list(map(parse_step, forms))
     texts = [*_on_volume(model), *_on_clients(model)]
     for name in model.sites:
         texts += [*_on_machine(model, name), *_on_nodes(model, name), *_on_cluster(model, name)]
+        texts += _on_replica(model, name)
     steps = map(parse_step, texts)
+    if model.broken_replica:
+        return [it for it in steps if it.kind in WITH_BROKEN_REPLICA]
     return [it for it in steps if not model.outage or it.kind in DURING_OUTAGE]
 
 
@@ -35,7 +40,7 @@ def _variants(beginnings: tuple[str, ...], *options: str) -> Iterator[str]:
 
 
 def _on_volume(model: Model) -> Iterator[str]:
-    if model.outage:
+    if model.outage or model.broken_replica:
         yield "repair"
     if can_heal(model) and not model.has_faults:
         yield "heal"
@@ -45,7 +50,7 @@ def _on_volume(model: Model) -> Iterator[str]:
     if owner := model.running_owner:
         yield from (f"write {name}" for name in FILES)
         yield from (f"remove {name}" for name in model.allowed[0])
-        yield "move-bucket"
+        yield from ("compact", "move-bucket")
         if model.has_backup:
             yield from (f"mark {name}" for name in MARKS if name not in model.backup.marks)
             yield "move-backup"
@@ -107,14 +112,32 @@ def _starts(model: Model, kind: str, name: str) -> Iterator[str]:
 
 def _mirrors(model: Model, name: str) -> Iterator[str]:
     region = model.sites[name].region
-    options = ["mutual"] if model.can_mirror_mutually else []
+    options = ["chained"] if model.relay_for(name) else []
+    options += ["mutual"] if model.can_mirror_mutually else []
     # The other sites keep the addresses that they were given, so a site keeps its size.
     options += [] if region.size else ["three"]
     yield from _variants((f"mirror {name} shared",), *options)
-    yield from _variants((f"mirror {name} replica",), "slow", *options)
+    yield from _variants((f"mirror {name} replica",), "s3", "slow", *options)
     in_use = {model.bucket, *(it.region.bucket for it in model.sites.values() if it.exists)}
     if region.bucket and region.bucket not in in_use:
         yield from _variants((f"mirror {name} former",), "slow", *options)
+
+
+def _on_replica(model: Model, name: str) -> Iterator[str]:
+    site, owner = model.sites[name], model.running_owner
+    if not (owner and site.serves and site.disk.role is Role.MIRROR and site.disk.replica):
+        return
+    if site.disk.complete & set(model.allowed[0].items()) and not model.has_faults:
+        yield f"disaster {name}"
+    if site.disk.slow:
+        return
+    yield f"throttle {name}"
+    # The source bucket must have everything, and no other site may depend on this one.
+    is_leaf = all(model.middle_of(it) != name for it in model.sites)
+    is_direct = site.disk.mirror_of == owner and not model.sites[owner].disk.slow
+    is_current = site.disk.shown == len(model.trees) - 1 and not model.forked
+    if site.disk.replica == "s3" and is_leaf and is_direct and is_current and not model.has_faults:
+        yield from (f"break-replica {name} {fault}" for fault in ("down", "full", "denied"))
 
 
 def _on_cluster(model: Model, name: str) -> Iterator[str]:
@@ -128,6 +151,10 @@ def _on_cluster(model: Model, name: str) -> Iterator[str]:
             yield from (f"drill {name} {moment}" for moment in moments)
         if owner:
             yield from _mirrors(model, name)
+            # Somebody brings the first region back, and does not know of the promotion.
+            is_promoted = model.takeovers == 1 and model.sites[owner].disk.replica
+            if is_promoted and model.has_backup and not model.sites["a"].exists:
+                yield f"recover {name} latest first-bucket"
         elif model.has_backup:
             ways = ["plain", "sure"]
             ways += ["data-bucket"] if model.backup.bucket else []
@@ -145,6 +172,9 @@ def _on_cluster(model: Model, name: str) -> Iterator[str]:
             yield f"rejoin {name}"
         if role is Role.MIRROR:
             yield f"retire {name}"
+        middle = model.middle_of(name)
+        if middle and not model.sites[middle].up:
+            yield f"force {name} sure"
     else:
         yield f"force {name} sure"
         if model.fenced or role is Role.SOURCE:

@@ -64,6 +64,8 @@ class Visit:
     level: bool = True
     # Whether it has reached the position that the running owner had before the visit.
     caught_up: bool = True
+    # Whether its replica bucket has all objects of that position too. None if it was not asked.
+    complete: bool | None = None
     replication: Replication | None = None
     bucket: str | None = None
     # The commands that `status` suggests.

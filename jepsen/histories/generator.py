@@ -14,6 +14,10 @@ WEIGHTS = {
     "mark": 1.5,
     "mirror": 3,
     "retire": 2,
+    "compact": 2,
+    "throttle": 3,
+    "break-replica": 20,
+    "disaster": 0.5,
     "promote": 3,
     "force": 20,
     "rejoin": 8,
@@ -40,11 +44,24 @@ WEIGHTS = {
     "heal": 0.6,
 }
 # The odds of a step with this argument against the same step without it.
-ODDS = {"three": 0.4, "no-backup": 0.4, "mutual": 0.3, "slow": 0.7, "former": 5, "sure": 2, "staggered": 2}
+ODDS = {
+    "three": 0.4,
+    "no-backup": 0.4,
+    "read-only": 0.4,
+    "mutual": 0.3,
+    "slow": 0.5,
+    "s3": 3,
+    "chained": 3,
+    "former": 5,
+    "sure": 2,
+    "staggered": 2,
+}
 # The factor for the steps that lead to the next state of a deployment's life.
 URGE = 5
 BEGINS_WITH_MIRROR = 0.9
 ENDS_WITH_DESTROY = 0.2
+# This applies if a replica has complete files and a backlog.
+ENDS_WITH_DISASTER = 0.7
 # The steps that may be needed to find a new owner, as some takeovers are rightly rejected.
 TAKEOVERS_MAX = 4
 
@@ -66,6 +83,8 @@ class Generator:
         for kind in opening[:length]:
             yield self._draw(model, _of_kinds(model, kind))
         for _ in range(length - len(opening)):
+            if model.survivor:
+                break
             steps = (it for it in possible(model) if not _destroys_volume(model, it))
             yield self._draw(model, (it for it in steps if it != self._last))
         yield from self._ending(model)
@@ -73,6 +92,12 @@ class Generator:
     def _ending(self, model: Model) -> Iterator[Step]:
         while steps := _of_kinds(model, "repair") or _of_kinds(model, "boot", "boot-node"):
             yield self._draw(model, steps)
+        # No step follows a disaster, so it costs the least here.
+        lagging = [it for it in _of_kinds(model, "disaster") if model.sites[it.subject].disk.slow]
+        if lagging and self._random.random() < ENDS_WITH_DISASTER:
+            yield from _of_kinds(model, "compact")
+            yield self._draw(model, lagging)
+            return
         for _ in range(TAKEOVERS_MAX):
             steps = _of_kinds(model, "force", "recover") or _of_kinds(model, "wipe")
             if steps and not can_heal(model):
@@ -105,11 +130,14 @@ def _urge(model: Model, step: Step) -> float:
     standbys = [it for it in model.sites.values() if it.disk.role is Role.MIRROR]
     match step.kind:
         case "mirror":
-            is_due = not standbys or "former" in step.arguments
+            is_due = not standbys or not {"former", "chained"}.isdisjoint(step.arguments)
         case "promote":
             is_due = not model.takeovers
         case "stop" | "wipe":
             is_due = not model.takeovers and bool(standbys) and step.subject == model.owner
+            is_due |= step.subject in map(model.middle_of, model.sites)
+        case "throttle":
+            is_due = bool(model.sites[step.subject].disk.complete) and bool(model.takeovers)
         case "save-disk":
             is_due = "staggered" in step.arguments and not model.sites[step.subject].saved
         case "roll-disk-back":

@@ -35,6 +35,12 @@ class Disk:
     revoked: set[str] = field(default_factory=set)
     # Its replica bucket is filled so slowly that it keeps a backlog.
     slow: bool = False
+    # The kind of its replica bucket, `file` or `s3`. None if it shares its source's.
+    replica: str | None = None
+    # It was set up behind another mirror.
+    chained: bool = False
+    # The names and versions that it has called complete.
+    complete: set[tuple[str, str]] = field(default_factory=set)
 
     def revoke(self, tokens: set[str]) -> None:
         self.revoked |= tokens
@@ -112,6 +118,12 @@ class Model:
     fenced: bool = False
     # `fence`, or the name of the bucket that is unavailable.
     outage: str | None = None
+    # The site whose replica bucket is down, full or denied.
+    broken_replica: str | None = None
+    # Mirrors get credentials for the first bucket that cannot write.
+    read_only: bool = False
+    # The only site that is left after a disaster, with its bucket.
+    survivor: str | None = None
     destroyed: bool = False
     # Every state that the files have had, and those that they may have now.
     trees: list[Tree] = field(default_factory=lambda: [{}])
@@ -146,11 +158,27 @@ class Model:
     def has_faults(self) -> bool:
         """Whether a store or a node that exists is down."""
         down = (it.degraded or not it.up for it in self.sites.values() if it.exists)
-        return self.outage is not None or any(down)
+        return bool(self.outage or self.broken_replica) or any(down)
 
     @property
     def has_lost_objects(self) -> bool:
         return any(self.released.intersection(it.items()) for it in self.allowed)
+
+    def middle_of(self, name: str) -> str | None:
+        """The site behind which a mirror was set up, unless that owns the volume by now."""
+        disk = self.sites[name].disk
+        is_behind = disk.role is Role.MIRROR and disk.chained and disk.mirror_of != self.owner
+        return disk.mirror_of if is_behind else None
+
+    def relay_for(self, name: str) -> str | None:
+        """A mirror with a replica bucket, behind which this site could be set up."""
+        relays = (
+            other
+            for other, site in self.sites.items()
+            if other != name and site.serves and site.disk.role is Role.MIRROR and site.disk.replica
+            if site.disk.mirror_of == self.owner and site.disk.shown == len(self.trees) - 1
+        )
+        return next(relays, None)
 
     def is_isolated(self, name: str) -> bool:
         others = (site.serves for other, site in self.sites.items() if other != name)
@@ -228,6 +256,8 @@ class Model:
             disk = self.sites[name].disk
             if matches and self.trees[disk.shown] != visit.tree:
                 disk.shown = matches[-1]
+            if visit.complete and visit.tree in self.allowed:
+                disk.complete |= set((visit.tree or {}).items())
             if visit.bucket and disk.role is not Role.DRILL:
                 self.sites[name].region.bucket = visit.bucket
         for site in self.sites.values():
@@ -260,6 +290,7 @@ class Model:
                 self.owner = self.last_owner = "a"
                 self.fenced = step.subject == "fenced"
                 self.has_backup = "no-backup" not in step.arguments
+                self.read_only = "read-only" in step.arguments
             case "mark":
                 self.backup.marks[step.subject] = self.allowed[0]
                 self.backup.promised.add(step.subject)
@@ -273,7 +304,7 @@ class Model:
             case "outage":
                 self.outage = "fence" if step.subject == "fence" else self.bucket
             case "repair":
-                self.outage = None
+                self.outage = self.broken_replica = None
             case "heal":
                 for site in self.sites.values():
                     site.disk.slow = False
@@ -294,13 +325,25 @@ class Model:
                 site.has_node_image = True
             case "mirror":
                 assert self.owner
+                source = self.relay_for(name) if "chained" in step.arguments else self.owner
                 site.up, site.region.sources = True, {}
-                site.disk = Disk(Role.MIRROR, self.owner, tokens=[f"token{self.number}"])
+                site.disk = Disk(Role.MIRROR, source, tokens=[f"token{self.number}"])
+                site.disk.chained = "chained" in step.arguments
+                if outcome.ok and "shared" not in step.arguments:
+                    site.disk.replica = "s3" if "s3" in step.arguments else "file"
                 site.disk.slow = outcome.ok and "slow" in step.arguments
                 if "mutual" in step.arguments:
                     self.mutual[f"own{self.number}"] = (name, self.owner)
                     self.sites[self.owner].region.sources[f"own{self.number}"] = name
                     self.sites[self.owner].degraded = False
+            case "throttle":
+                site.disk.slow = outcome.ok
+            case "break-replica":
+                self.broken_replica = name
+            case "disaster":
+                self.survivor, self.clients, self.mutual = name, {}, {}
+                for other in self.sites.values():
+                    other.up = other is site
             case "wipe":
                 self._wipe(name)
             case "retire" if outcome.ok:
@@ -312,6 +355,8 @@ class Model:
             case "roll-disk-back":
                 assert site.saved
                 site.up, site.disk, site.has_node_image = True, deepcopy(site.saved), False
+                # Its bucket has not gone back with it.
+                site.disk.complete.clear()
                 self.forked |= site.disk.role is Role.SOURCE
                 # An old disk has no credentials for a bucket to which the backup has moved since.
                 knows_backup = self.has_backup and site.saved_backup == self.backup_bucket
@@ -357,10 +402,15 @@ class Model:
                 if self.bucket_is_down and not self.fenced:
                     for other in self.sites.values():
                         other.uninformed = other.disk.role is not Role.EMPTY
+                elif (self.read_only or site.disk.chained) and not self.fenced:
+                    # It cannot mark the writer's bucket, and can tell only the sites that run.
+                    for other in self.sites.values():
+                        other.uninformed |= other.exists and not other.up
                 self._take_over(name)
                 self.backup.promised.clear()
             case "rejoin":
                 site.disk.role, site.disk.mirror_of = Role.MIRROR, self.owner
+                site.disk.chained, site.disk.complete = False, set()
             case "recover" | "recover-in-place":
                 moment = step.arguments[1]
                 self.allowed = self.trees_at(moment)

@@ -102,7 +102,7 @@ class Runner:
                 self._pause(1)
                 continue
             # A writer becomes the owner only once it has had the time to notice that it is not.
-            is_claimed = model.owner is None and seen.writers
+            is_claimed = model.owner is None and seen.writers and not model.survivor
             grace = urgent.grace if urgent else LINEAGE_DELAY if is_claimed else 0
             if waited >= grace:
                 if urgent:

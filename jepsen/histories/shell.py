@@ -30,13 +30,15 @@ def _on_volume(model: Model, step: Step) -> list[str]:
     owner, number = model.owner, model.number
     match step.kind:
         case "format":
-            create = f"heliofs format $a/vol --storage file --bucket ~/{FIRST_BUCKET} --deletion-grace 1s"
+            is_s3 = "read-only" in step.arguments
+            create = f"heliofs format $a/vol {_bucket(FIRST_BUCKET, is_s3)} --deletion-grace 1s"
+            if is_s3:
+                create = f"HELIOFS_READ_ONLY_SECRET_KEY=unused {create} --read-only-access-key reader"
             if "encrypted" in step.arguments:
                 create = f"export HELIOFS_PASSPHRASE=for-tests; {create} --encrypt"
-            lines = ["build a", _grant(model, "a")]
+            lines = ["start_object_store", "build a", _grant(model, "a")]
             if step.subject == "fenced":
-                create += " --fence-store $FENCE --fence-lease 5s"
-                lines.insert(0, "start_fence_store")
+                create += " --fence-store $S3/fences --fence-lease 5s"
             if "no-backup" in step.arguments:
                 return [*lines, f"{create} --no-backup"]
             return [*lines, create, _save_tokens(model, "a")]
@@ -44,6 +46,8 @@ def _on_volume(model: Model, step: Step) -> list[str]:
             return [f"try change {owner} store {step.subject} {number}"]
         case "remove":
             return [f"try change {owner} erase {step.subject}"]
+        case "compact":
+            return [f"try heliofs compact ${owner}/vol"]
         case "mark":
             return [
                 f"try heliofs backup mark ${owner}/vol {step.subject}",
@@ -63,11 +67,13 @@ def _on_volume(model: Model, step: Step) -> list[str]:
         case "outage":
             # The lease must run out, or the outage would have no effect.
             if step.subject == "fence":
-                return ["touch fence.down", "sleep 5"]
+                return ["echo down >fences.fault", "sleep 5"]
             return [f"hide {model.bucket}"]
+        case "repair" if model.broken_replica:
+            return [f"repair_replica {model.sites[model.broken_replica].region.bucket}"]
         case "repair":
             return [
-                "rm fence.down" if model.outage == "fence" else f"await 10 unhide {model.outage}"
+                "rm fences.fault" if model.outage == "fence" else f"await 10 unhide {model.outage}"
             ]
         case "heal":
             # A site that has been promoted and has copied everything has no limit to lift.
@@ -90,6 +96,21 @@ def _on_site(model: Model, step: Step) -> list[str]:
             return [
                 f"try retire {name} {model.owner}",
                 f"((step_status)) || {{ {'; '.join(wipe)}; }}",
+            ]
+        case "throttle":
+            return [f"try throttle {name}"]
+        case "break-replica":
+            bucket = model.sites[name].region.bucket
+            return [
+                f"break_replica {name} {bucket} {step.arguments[1]}",
+                f"await 60 writable {model.owner}",
+            ]
+        case "disaster":
+            return [
+                *(f"stop {other}" for other, it in model.sites.items() if it.up and other != name),
+                *(f"abandon mnt-{client} || true" for client in model.clients),
+                f"lose_other_buckets {model.sites[name].region.bucket}",
+                f"try heliofs mirror promote {volume} --force{SURE}",
             ]
         case "promote":
             return [f"try heliofs mirror promote {volume} --timeout 20s"]
@@ -159,8 +180,11 @@ def _on_site(model: Model, step: Step) -> list[str]:
 
 def _mirror(model: Model, step: Step) -> list[str]:
     name, owner = step.subject, model.owner
-    lines = [f"build {name} --mirror-of ${owner}", _grant(model, name)]
-    lines.append(f"await 60 caught_up {name} {owner}")
+    source = model.relay_for(name) if "chained" in step.arguments else owner
+    # A mirror with one source would also take the other volumes that this source mirrors.
+    followed = f"${source}/vol" if "chained" in step.arguments else f"${source}"
+    lines = [f"build {name} --mirror-of {followed}", _grant(model, name)]
+    lines.append(f"await 60 caught_up {name} {source}")
     if "mutual" in step.arguments:
         own = f"own{model.number}"
         lines += [
@@ -170,13 +194,18 @@ def _mirror(model: Model, step: Step) -> list[str]:
     if "shared" in step.arguments:
         return lines
     former = model.sites[name].region.bucket
-    bucket = former if "former" in step.arguments else f"bucket{model.number}"
-    give = f"heliofs mirror bucket ${name}/vol --storage file --bucket ~/{bucket}"
+    bucket = former if former and "former" in step.arguments else f"bucket{model.number}"
+    give = f"heliofs mirror bucket ${name}/vol {_bucket(bucket, 's3' in step.arguments)}"
     give = f"try insist when_free {give}"
     if "slow" not in step.arguments:
         return [*lines, give]
     reader = f"heliofs admin create token ${name}/vol --read-only >{name}/reader"
     return [*lines, f"{give} --copy-limit 1K", f"((step_status)) || {reader}"]
+
+
+def _bucket(name: str, is_s3: bool) -> str:
+    """Both kinds are the same directory."""
+    return f"--storage s3 --bucket $S3/{name}" if is_s3 else f"--storage file --bucket ~/{name}"
 
 
 def _rebuild(model: Model, step: Step) -> list[str]:

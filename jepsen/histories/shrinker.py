@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from .steps import Step
 
 SIMPLER = {"fenced": "unfenced", "replica": "shared", "member": "alone"}
-OPTIONAL = ("mutual", "three", "slow", "encrypted", "bare")
+OPTIONAL = ("mutual", "three", "slow", "chained", "s3", "read-only", "encrypted", "bare")
 # No other step needs these to be possible, so a history often fails without any of them.
 INDEPENDENT = ("move-bucket", "move-backup", "outage", "repair", "gc", "drill", "revoke", "remove")
 

@@ -17,14 +17,18 @@ CLIENT = f"({SITE}|all)"
 # A step without a site acts on the cluster that owns the volume. `sure` stands for
 # --i-know-the-source-is-dead.
 GRAMMAR = {
-    "format": "(fenced|unfenced)( encrypted)?( no-backup)?( three)?",
+    "format": "(fenced|unfenced)( encrypted)?( no-backup)?( read-only)?( three)?",
     "write": FILE,
     "remove": FILE,
+    "compact": "",
     "mark": MARK,
     "revoke": "",
     "move-bucket": "",
     "move-backup": "",
-    "mirror": f"{SITE} (shared|replica|former)( slow)?( mutual)?( three)?",
+    "mirror": f"{SITE} (shared|replica|former)( s3)?( slow)?( chained)?( mutual)?( three)?",
+    "throttle": SITE,
+    "break-replica": f"{SITE} (down|full|denied)",
+    "disaster": SITE,
     "retire": SITE,
     "promote": SITE,
     "force": f"{SITE} (plain|sure|take-back)",
@@ -53,7 +57,7 @@ GRAMMAR = {
     "heal": "",
 }
 # The arguments that lead to states of their own, so that a run counts them like steps.
-OPTIONS = ("three", "no-backup", "former", "slow", "mutual", "bare")
+OPTIONS = ("three", "no-backup", "read-only", "former", "s3", "slow", "chained", "mutual", "bare")
 
 
 @dataclass(frozen=True)

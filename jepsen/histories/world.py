@@ -57,9 +57,10 @@ class World:
         owner = model.running_owner
         if not owner or model.outage or model.destroyed:
             return
-        for name, site in model.sites.items():
+        for name in sorted(model.sites, key=lambda it: model.sites[it].disk.chained):
+            site = model.sites[name]
             if site.up and site.disk.role is Role.MIRROR:
-                fill = "" if site.disk.slow else f" && fill_replica {name}"
+                fill = f" && fill_replica {name}" if _can_fill(model, name) else ""
                 self._record(f"caught_up {name} {owner}{fill} || true")
 
     def observe(self, model: Model, step: Step) -> Observation:
@@ -70,7 +71,7 @@ class World:
         }
         # The owner comes last, so that the mirrors are seen before its probe gives them a backlog.
         serving = [name for name, site in model.sites.items() if site.serves]
-        serving.sort(key=lambda it: it == model.owner)
+        serving.sort(key=lambda it: (it == model.owner, model.sites[it].disk.chained))
         visits = {name: self._visit(model, step, name) for name in serving}
         unreplicated = tuple(
             volume
@@ -79,7 +80,7 @@ class World:
             and not self._record(shell.replicates(model, volume)).ok
         )
         seen = Observation(visits, backed_up=False, unreplicated=unreplicated, clients=clients)
-        if not (model.bucket_is_down or model.destroyed):
+        if not (model.bucket_is_down or model.destroyed or model.survivor):
             cached = {it: parse_tree(self._record(f"revisit {it}").output) for it in seen.writers}
             seen = self._with_backup(model, replace(seen, cached=cached))
         return replace(seen, ended=time.monotonic())
@@ -101,7 +102,7 @@ class World:
             self._log.write(health.output)
             return Visit(None, responds=False, level=level, caught_up=False)
         print(*report.problems, sep="\n", end="\n" if report.problems else "", file=self._log)
-        replication, caught_up = None, True
+        replication, caught_up, complete = None, True, None
         if name != owner and site.disk.role is not Role.DRILL:
             mirror = self._run(f"heliofs mirror status ${name}/vol --json 2>/dev/null", quiet=True)
             replication = status.parse_replication(mirror.output)
@@ -111,6 +112,8 @@ class World:
                 caught_up = self._record(shell.catches_up(model, name)).ok
             elif owner and health.ok:
                 caught_up = self._run(f"caught_up {name} {owner}").ok
+            if owner and site.disk.replica and not (site.disk.slow or model.outage):
+                complete = self._run(f"caught_up {name} {owner} --data").ok
         tokens = sorted(site.disk.revoked) + (site.disk.tokens if step.kind == "recover" else [])
         return replace(
             self._use(f"visit {name}"),
@@ -119,6 +122,7 @@ class World:
             accepted_tokens=frozenset(it for it in tokens if self._run(f"accepts {name} {it}").ok),
             level=level,
             caught_up=caught_up,
+            complete=complete,
             replication=replication,
             bucket=report.bucket,
             suggestions=report.suggestions,
@@ -185,6 +189,13 @@ class World:
         if code >= ABNORMAL and command.startswith(("try heliofs", "try insist")):
             raise Inconclusive(f"`{command}` crashed or timed out: {output.strip()}")
         return Outcome(code == 0, output)
+
+
+def _can_fill(model: Model, name: str) -> bool:
+    """A worker would otherwise run until its time limit."""
+    middle = model.middle_of(name)
+    waits = middle is not None and (model.sites[middle].disk.slow or not model.sites[middle].up)
+    return not (model.sites[name].disk.slow or waits or name == model.broken_replica)
 
 
 @contextmanager

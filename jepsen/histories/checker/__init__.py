@@ -3,7 +3,7 @@
 from ..facts import Observation, Outcome
 from ..model import Model
 from ..steps import Step
-from . import regions, volume
+from . import regions, replicas, volume
 from .violation import HEALTH_DELAY, LINEAGE_DELAY, Violation
 
 __all__ = ["HEALTH_DELAY", "LINEAGE_DELAY", "RULES", "Violation", "check"]
@@ -27,9 +27,18 @@ RULES = (
     "lag",
     "divergence",
     "liveness",
+    "survival",
+    "copying",
+    "fallback",
 )
 
 
 def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> list[Violation]:
     """The model has applied the step, and has not learned from the observation yet."""
-    return [*volume.check(model, step, outcome, seen), *regions.check(model, step, seen)]
+    if model.survivor:
+        return list(replicas.survival(model, model.survivor, outcome, seen))
+    return [
+        *volume.check(model, step, outcome, seen),
+        *regions.check(model, step, seen),
+        *replicas.check(model, seen),
+    ]

@@ -18,7 +18,7 @@ def check(model: Model, step: Step, seen: Observation) -> Iterator[Violation]:
     for name, visit in seen.visits.items():
         yield from _health(model, name, visit)
         yield from _redundancy(model, name, visit)
-        yield from _lag(model, name, visit)
+        yield from _lag(model, name, seen)
         yield from _divergence(model, name, visit)
     if step.kind == "heal":
         yield from _liveness(model, seen)
@@ -55,13 +55,18 @@ def _redundancy(model: Model, name: str, visit: Visit) -> Iterator[Violation]:
         yield Violation("redundancy", message, f"level {name}", HEALTH_DELAY)
 
 
-def _lag(model: Model, name: str, visit: Visit) -> Iterator[Violation]:
+def _lag(model: Model, name: str, seen: Observation) -> Iterator[Violation]:
+    visit = seen.visits[name]
     site, report = model.sites[name], visit.replication
     if site.disk.role is not Role.MIRROR or not report or report.lag is None:
         return
-    source = model.sites[report.source] if report.source else None
+    origin = report.source
+    middle = seen.visits.get(origin or "")
+    if origin and middle and middle.replication and model.sites[origin].disk.role is Role.MIRROR:
+        origin = middle.replication.source
+    source = model.sites[origin] if origin else None
     if source and not source.serves and source.silent_since is not None:
-        since, why = source.silent_since, f"has had no contact with {report.source}"
+        since, why = source.silent_since, f"has had no news of {origin}"
     elif (
         model.owner
         and report.source == model.owner

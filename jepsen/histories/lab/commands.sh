@@ -5,7 +5,7 @@ umask 077
 head -c 24 /dev/urandom | base64 >token
 export HELIOFS_TOKEN_FILE=$PWD/token AWS_EC2_METADATA_DISABLED=true
 export HELIOFS_ACCESS_KEY=unused HELIOFS_SECRET_KEY=unused HELIOFS_ACCESS_KEY_FENCE=unused HELIOFS_SECRET_KEY_FENCE=unused
-export a=helio://127.0.0.1:7001 b=helio://127.0.0.1:7002 c=helio://127.0.0.1:7003 FENCE=http://127.0.0.1:7009/fences
+export a=helio://127.0.0.1:7001 b=helio://127.0.0.1:7002 c=helio://127.0.0.1:7003 S3=http://127.0.0.1:7009
 declare -A nodes stopped imaged mounts
 probes=1000
 export MOUNT=mnt
@@ -219,10 +219,22 @@ retire() {
     heliofs mirror delete "${!2}" vol "$slot" || true
 }
 
-start_fence_store() {
-    python3 -I "$LAB/fence_store.py" 7009 fence.down 2>fence.log &
+start_object_store() {
+    python3 -I "$LAB/object_store.py" 7009 2>object-store.log &
     await 60 bash -c ': </dev/tcp/127.0.0.1/7009'
 }
+
+# SITE BUCKET FAULT: the replica bucket fails while a worker fills it.
+break_replica() {
+    "$HELIOFS" mirror worker "${!1}/vol" >>worker.log 2>&1 &
+    nodes[worker]=$!
+    await 60 has_copier "$1" && echo "$3" >"$2.fault"
+}
+has_copier() { heliofs mirror status "${!1}/vol" --json | grep '"copy_clients": [1-9]'; }
+repair_replica() { rm "$1.fault" && end "${nodes[worker]}"; }
+
+# BUCKET: every other bucket is lost for good.
+lose_other_buckets() { find . -maxdepth 1 '(' -name 'bucket*' -o -name 'backup*' ')' ! -name "$1" -exec rm -rf {} +; }
 
 # A file takes the bucket's place, so that no client can create the directory again.
 hide() { mv "$1" "$1.hidden" && await 10 block "$1"; }
@@ -364,6 +376,11 @@ has_recovery_point() {
 # MIRROR SOURCE [--data]
 caught_up() { heliofs mirror wait "${!1}/vol" "$(heliofs mirror token "${!2}/vol")" --timeout 3s "${@:3}"; }
 fill_replica() { timeout -k 2 20 "$HELIOFS" mirror worker "${!1}/vol" --once; }
+
+# SITE: from now on, the replica has a backlog.
+throttle() {
+    heliofs mirror bucket "${!1}/vol" --copy-limit 1K && heliofs admin create token "${!1}/vol" --read-only >reader && mv reader "$1/"
+}
 
 # SITE: ends the backlog of a slow replica.
 unthrottle() {

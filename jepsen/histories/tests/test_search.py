@@ -20,6 +20,8 @@ def imagine(source, can_recover_in_place=True):
         steps.append(step)
         for name, site in model.sites.items():
             site.region.bucket = f"bucket-{name}" if site.exists else site.region.bucket
+            if site.disk.replica and not site.disk.slow:
+                site.disk.complete |= set(model.allowed[0].items())
     return steps
 
 
@@ -40,7 +42,8 @@ class Search(unittest.TestCase):
         kinds = [[step.kind for step in steps] for steps in histories]
         self.assertGreater(sum(it[1] == "mirror" for it in kinds), 80)
         self.assertGreater(sum("promote" in it or "force" in it for it in kinds), 80)
-        self.assertGreater(sum("heal" in [k for k in it if k != "lead"][-2:] for it in kinds), 90)
+        endings = [{*[k for k in it if k != "lead"][-2:]} for it in kinds]
+        self.assertGreater(sum(bool(it & {"heal", "disaster"}) for it in endings), 90)
         for word in ("promote", "force", "rejoin", "retire", "roll-disk-back", *OPTIONS):
             having = [any(word in str(step).split() for step in steps) for steps in histories]
             self.assertGreater(sum(having), 15, word)
@@ -53,6 +56,15 @@ class Search(unittest.TestCase):
             r"save-disk (.) staggered.*roll-disk-back \1.*heal.*lead \1 1; lead \1 2; lead \1 3",
         ):
             self.assertGreater(sum(bool(re.search(pattern, it)) for it in texts), 5, pattern)
+
+    def test_replicas_are_chained_broken_and_lose_their_source_after_a_compaction(self):
+        texts = [show(imagine(drawn(seed, 20))) for seed in range(100)]
+        for pattern in (
+            r"mirror (.) [^;]*chained.*force \1",
+            *(f"break-replica . {it}" for it in ("down", "full", "denied")),
+            r"throttle (.).*compact.*disaster \1",
+        ):
+            self.assertGreater(sum(bool(re.search(pattern, it)) for it in texts), 2, pattern)
 
     def test_shrinking_keeps_only_what_the_failure_needs(self):
         def fails(steps):
