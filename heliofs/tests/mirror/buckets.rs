@@ -161,7 +161,7 @@ fn rejected_credentials_name_their_bucket_and_unused_ones_are_an_error() {
     let first = ["--access-key", "wrong", "--secret-key", "wrong"];
     mount_in_background(&regions.mirror, &first).failure(1, "InvalidAccessKeyId");
 
-    mount_in_background(&regions.source, &wrong).failure(1, "heliofs mirror bucket");
+    mount_in_background(&regions.source, &wrong).failure(2, "heliofs mirror bucket");
     let (home, url) = (scratch(), regions.source.volume_url(VOLUME));
     let auth = [&["auth", "saved", "--meta", &url][..], &wrong].concat();
     let refused = regions.source.run_with(&auth, |it| {

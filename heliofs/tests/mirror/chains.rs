@@ -115,7 +115,7 @@ fn the_end_shows_the_lag_of_the_middle_which_cannot_be_destroyed() {
 #[ignore = "needs root and FUSE"]
 fn without_the_middle_region_the_end_is_attached_to_the_writer_and_not_promoted() {
     let [west, mut middle, mut east] = chain(true);
-    promote(&east, &FORCE).failure(1, "is a mirror itself");
+    promote(&east, &FORCE).failure(1, "accepts writes");
     middle.kill_node(0);
     // A new leader has only what the cluster has recorded.
     east.stop_node(0);

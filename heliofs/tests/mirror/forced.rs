@@ -134,7 +134,7 @@ fn what_a_paused_mirror_had_heard_of_is_counted_exactly() {
     let real = end - last;
     assert!(real > 30, "{status}");
     let said = promote(&mirror, &[]);
-    let expected = format!("at least {real} entries");
+    let expected = format!("lost: {real} changes");
     assert!(said.out.contains(&expected), "{expected}: {}", said.out);
     assert!(said.out.contains("it was last heard of at"), "{}", said.out);
     let tail = exported(&mut source, &mirror, last);
@@ -417,7 +417,7 @@ fn by_force_all_volumes_come_at_once_and_the_files_that_are_not_complete_are_nam
     for volume in volumes {
         let rows = said
             .lines()
-            .filter(|line| line.starts_with(volume) && line.contains("at least"));
+            .filter(|line| line.starts_with(volume) && line.contains("none known"));
         assert_eq!(rows.count(), 1, "{said}");
         let now = Mount::of(&mirror, volume, &["--no-bgjob"]);
         write_synced(&now.join("new"), 1, 9_000);

@@ -34,10 +34,7 @@ fn overrun(source: &Cluster) {
         let slots = source
             .run(&["mirror", "list", &source.url(), "--json"])
             .json();
-        slots[0]["invalid"]
-            .as_str()
-            .filter(|it| !it.is_empty())
-            .map(drop)
+        (slots[0]["state"] == "invalid").then_some(())
     });
     mount.unmount();
 }
@@ -84,7 +81,7 @@ fn a_mirror_that_was_away_reloads_by_itself_unless_the_source_was_rolled_back() 
 
 #[test]
 fn a_recovery_asks_the_mirrors_when_the_bucket_does_not_show_their_promotion() {
-    let (mut source, mut mirror) = regions(&[], &[]);
+    let (mut source, mut mirror) = regions(&["--backup-retention", "1d"], &[]);
     give_bucket(&mirror, VOLUME, &mirror.directory.join("own"), &[]).success();
     source
         .run(&["backup", "mark", &source.volume_url(VOLUME), "end"])
