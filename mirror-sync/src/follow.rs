@@ -526,6 +526,10 @@ impl Follower {
             }
             // Everything that waits here was committed at the source before whoever holds asks it how far it is.
             let limit = self.target.replay_limit(volume);
+            if under_way.is_none() && plan.needs_other_records(|| self.target.beat(volume)) {
+                let why = "the source has begun its next epoch with other records";
+                return Err(Failed::Load(why.to_owned()));
+            }
             // One at a time: a leader that misses its majority for a moment refuses one proposal and takes the next, and a gap stops
             // the mirror.
             if under_way.is_none()

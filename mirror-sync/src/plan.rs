@@ -51,6 +51,14 @@ fn beyond(entry: &v1::ChangelogEntry) -> Option<UpgradeMe> {
     })
 }
 
+/// The digest that the source had before this entry, if that begins an epoch and says so.
+fn digest_before(entry: &v1::ChangelogEntry) -> Option<&[u8]> {
+    match entry.command.as_ref()?.op.as_ref()? {
+        Op::EpochBegin(begin) if !begin.digest.is_empty() => Some(&begin.digest),
+        _ => None,
+    }
+}
+
 impl Plan {
     /// Nothing yet.
     pub fn new(volume: VolumeId) -> Self {
@@ -88,6 +96,18 @@ impl Plan {
         self.entries.len() >= ENTRIES_MAX
     }
 
+    /// Whether the next entry begins an epoch on other records than `ours`. A recovery in place
+    /// replaces the source's records, even if it keeps their position.
+    pub(crate) fn needs_other_records(&self, ours: impl FnOnce() -> Option<v1::Beat>) -> bool {
+        let Some((first, digest)) =
+            (self.entries.first()).and_then(|it| Some((it, digest_before(it)?)))
+        else {
+            return false;
+        };
+        let seq = |position: Option<v1::Position>| position.unwrap_or_default().seq;
+        ours().is_some_and(|it| seq(it.position) + 1 == seq(first.position) && it.digest != digest)
+    }
+
     /// The next proposal, up to `limit` if there is one; `None`: nothing waits that may be proposed.
     pub fn pop(&mut self, limit: Option<Position>) -> Option<v1::Replay> {
         let allowed = |entry: &v1::ChangelogEntry| {
@@ -106,7 +126,13 @@ impl Plan {
             bytes += entry.encoded_len();
             bytes <= BYTES_MAX
         };
-        let entries = self.entries.iter().take(ENTRIES_MAX);
+        // An epoch begins a proposal, so that the records before it can be compared.
+        let mut later = self.entries.iter().skip(1).take(ENTRIES_MAX);
+        let epoch = later.position(|it| digest_before(it).is_some());
+        let entries = self
+            .entries
+            .iter()
+            .take(epoch.map_or(ENTRIES_MAX, |it| it + 1));
         let count = entries.take_while(|entry| allowed(entry)).take_while(fits);
         // One that is larger alone goes alone.
         let count = count.count().max(1).min(self.entries.len());
@@ -230,5 +256,36 @@ mod tests {
         unknown.command.as_mut().unwrap().op = None;
         assert!(plan.take(frame(vec![unknown])).is_err());
         assert!(plan.is_empty());
+    }
+
+    #[test]
+    fn an_epoch_begins_only_on_the_records_that_the_source_had() {
+        let begin = v1::EpochBegin {
+            epoch: 1,
+            digest: "theirs".into(),
+        };
+        let mut plan = Plan::new(VolumeId(1));
+        let entries = vec![
+            entry(1, Op::Create(v1::Create::default())),
+            entry(2, Op::EpochBegin(begin)),
+        ];
+        plan.take(v1::ChangelogFrame {
+            entries,
+            ..Default::default()
+        })
+        .unwrap();
+        let ours = |seq, digest: &'static str| {
+            move || {
+                Some(v1::Beat {
+                    position: Some(v1::Position { epoch: 0, seq }),
+                    digest: digest.into(),
+                    ..Default::default()
+                })
+            }
+        };
+        assert!(!plan.needs_other_records(ours(0, "ours")));
+        assert_eq!(plan.pop(None).unwrap().entries.len(), 1);
+        assert!(plan.needs_other_records(ours(1, "ours")));
+        assert!(!plan.needs_other_records(ours(1, "theirs")));
     }
 }

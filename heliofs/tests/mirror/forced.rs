@@ -136,7 +136,11 @@ fn what_a_paused_mirror_had_heard_of_is_counted_exactly() {
     let said = promote(&mirror, &[]);
     let expected = format!("lost: {real} changes");
     assert!(said.out.contains(&expected), "{expected}: {}", said.out);
-    assert!(said.out.contains("it was last heard of at"), "{}", said.out);
+    assert!(
+        said.out.contains("when it was last heard of"),
+        "{}",
+        said.out
+    );
     let tail = exported(&mut source, &mirror, last);
     let before = tail.iter().filter(|it| seq(&it["position"]) <= end);
     assert_eq!(before.count() as u64, real);

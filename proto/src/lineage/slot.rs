@@ -1,13 +1,14 @@
 //! Whether a mirror's last entry is in its source's history, once the log no longer shows that.
 //!
 //! A source that was rolled back commits the same positions again, but later. Its slot therefore
-//! notes in which second each position after the mirror's last report was committed.
+//! notes when the positions after the mirror's last report were committed. It does so for spans of
+//! commits, which end with their second and with each election, because a rollback leads to one.
 
 use crate::ids::{Position, UnixNanos};
 use crate::v1;
 
 /// A mirror reports every second, so its last entry is shortly after its last report.
-const SECONDS_MAX: usize = 32;
+const SPANS_MAX: usize = 32;
 
 fn second(time: UnixNanos) -> i64 {
     time.0.div_euclid(1_000_000_000)
@@ -17,10 +18,12 @@ impl v1::MirrorSlot {
     /// Notes a commit of the volume. Returns whether the slot has changed.
     #[doc(hidden)]
     pub fn note_commit(&mut self, position: Position, time: UnixNanos) -> bool {
-        let is_new = !self.is_full() && self.commit_seconds.last() != Some(&second(time));
+        let last = self.commit_times.last().map(|it| second(UnixNanos(*it)));
+        let is_new = !self.is_full() && (self.follows_election || last != Some(second(time)));
         if is_new {
             self.commit_seqs.push(position.seq);
-            self.commit_seconds.push(second(time));
+            self.commit_times.push(time.0);
+            self.follows_election = false;
         }
         is_new
     }
@@ -36,13 +39,16 @@ impl v1::MirrorSlot {
         }
         // A full list has missed commits, so it can only begin again.
         let obsolete = match self.is_full() {
-            true if noted == SECONDS_MAX => noted,
+            true if noted == SPANS_MAX => noted,
             true => 0,
             false => noted.saturating_sub(1),
         };
         self.commit_seqs.drain(..obsolete);
-        self.commit_seconds.drain(..obsolete);
+        self.commit_times.drain(..obsolete);
+        // The head may be from before an election, which must still end its span.
+        let follows_election = std::mem::take(&mut self.follows_election);
         self.note_commit(head.0, head.1);
+        self.follows_election = follows_election;
     }
 
     /// Whether the source has the entry at `position` that was committed at `time`. `None` means
@@ -62,7 +68,7 @@ impl v1::MirrorSlot {
     }
 
     fn is_full(&self) -> bool {
-        self.commit_seqs.len() >= SECONDS_MAX
+        self.commit_seqs.len() >= SPANS_MAX
     }
 
     fn noted_up_to(&self, position: Position) -> usize {
@@ -70,8 +76,9 @@ impl v1::MirrorSlot {
     }
 
     fn matches(&self, position: Position, time: UnixNanos) -> Option<bool> {
-        let noted = Some(self.noted_up_to(position)).filter(|it| *it < SECONDS_MAX)?;
-        Some(*self.commit_seconds.get(noted.checked_sub(1)?)? == second(time))
+        let noted = Some(self.noted_up_to(position)).filter(|it| *it < SPANS_MAX)?;
+        let first = UnixNanos(*self.commit_times.get(noted.checked_sub(1)?)?);
+        Some(first <= time && second(first) == second(time))
     }
 }
 
@@ -113,6 +120,18 @@ mod tests {
             [Some(true), Some(false)]
         );
         assert_eq!([has(&slot, 9, 4), has(&slot, 500, 250)], [None, None]);
+    }
+
+    #[test]
+    fn a_rollback_within_one_second_is_found_by_its_election() {
+        let (mut slot, (position, lost)) = (slot(10), entry(11, 5));
+        slot.follows_election = true;
+        slot.note_report(entry(10, 5), entry(10, 5));
+        slot.note_commit(position, UnixNanos(lost.0 + 1));
+        assert_eq!(
+            [has(&slot, 10, 5), has(&slot, 11, 5)],
+            [Some(true), Some(false)]
+        );
     }
 
     #[test]

@@ -307,7 +307,10 @@ impl<'e> Group<'_, 'e> {
     fn entry(&mut self, entry: &'e Entry) -> Result<Vec<Outcome>, ApplyError> {
         let index = entry.log_id.index;
         let batch = match &entry.payload {
-            EntryPayload::Blank => return Ok(Vec::new()),
+            EntryPayload::Blank => {
+                self.note_election();
+                return Ok(Vec::new());
+            }
             EntryPayload::Membership(membership) => {
                 let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
                 let header = v1::SnapshotHeader {

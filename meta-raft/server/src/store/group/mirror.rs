@@ -463,7 +463,7 @@ impl<'e> Group<'_, 'e> {
             "the volume was reloaded".clone_into(&mut slot.invalid);
             if !goes_on {
                 (slot.began, slot.confirmed) = (Some(head.position.into()), None);
-                (slot.commit_seqs, slot.commit_seconds) = Default::default();
+                (slot.commit_seqs, slot.commit_times) = Default::default();
             }
             self.put_local(&local::slot(volume, &slot.name), &slot.encode_to_vec());
         }

@@ -69,6 +69,18 @@ impl Group<'_, '_> {
         }
     }
 
+    /// Has all slots note the time of the next commit.
+    pub(super) fn note_election(&mut self) {
+        for (volume, known) in &mut self.memory.volumes {
+            for slot in known.slots.values_mut() {
+                slot.follows_election = true;
+                let key = local::slot(*volume, &slot.name);
+                self.batch
+                    .put_cf(self.generation.local(), key, slot.encode_to_vec());
+            }
+        }
+    }
+
     /// A mirror says how far it is. Positions never go back: a report may arrive late.
     pub(super) fn slot_report(&mut self, time: UnixNanos, report: &v1::SlotReport) -> Answer {
         let known = self.memory.known(VolumeId(report.volume))?;
