@@ -214,6 +214,7 @@ impl Check<'_> {
             let ask = Ask::ListSegments(v1::ListSegments {
                 after,
                 segments_max: PAGE,
+                ..v1::ListSegments::default()
             });
             let Answer::Segments(page) = session.maintain(ask).await? else {
                 return Err(Stopped::Answer);

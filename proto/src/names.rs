@@ -12,6 +12,11 @@ pub const UPLOADS: &str = ".heliofs-uploads";
 /// The prefix of an unfinished snapshot or clone.
 pub const CLONE_PREFIX: &str = ".heliofs-clone-";
 
+/// The same, if the inode number of the copy's segment keeper follows. Without that file, the copy
+/// was interrupted.
+#[doc(hidden)]
+pub const KEPT_CLONE_PREFIX: &str = ".heliofs-clone-of-";
+
 /// The prefix of a file or a tree that is about to be renamed to its real name.
 pub const REPLACE_PREFIX: &str = ".heliofs-replace-";
 

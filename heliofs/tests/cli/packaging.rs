@@ -24,7 +24,8 @@ fn systemd_takes_the_units() {
     for entry in fs::read_dir(repository().join("packaging/systemd")).unwrap() {
         let path = entry.unwrap().path();
         let text = fs::read_to_string(&path).unwrap();
-        assert!(text.contains("/usr/bin/heliofs "), "{}", path.display());
+        let runs = text.contains("/usr/bin/heliofs ") || text.contains("[Timer]");
+        assert!(runs, "{}", path.display());
         units.push(scratch.path().join(path.file_name().unwrap()));
         // A program that is not there is an error.
         let text = text.replace("/usr/bin/heliofs", HELIOFS);

@@ -227,3 +227,35 @@ fn a_line_about_a_file_says_which_one_and_of_which_volume() {
     });
     assert!(line.contains("volume=\"named\""), "{line}");
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_changelog_tells_a_rejected_removal_from_a_successful_one_after_a_restart_too() {
+    let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (mount, url) = (cluster.mount("vol"), cluster.volume_url("vol"));
+    fs::create_dir_all(mount.join("tree/inner")).unwrap();
+    fs::remove_dir(mount.join("tree")).unwrap_err();
+    fs::remove_dir(mount.join("tree/inner")).unwrap();
+    fs::remove_dir(mount.join("tree")).unwrap();
+    mount.unmount();
+    for _ in 0..2 {
+        let log = cluster.run(&["changelog", &url, "--json"]).success().out;
+        let entries = log
+            .lines()
+            .map(|it| serde_json::from_str::<serde_json::Value>(it).unwrap());
+        let removals = entries.filter(|it| it["op"] == "unlink" && it["fields"]["name"] == "tree");
+        let results =
+            Vec::from_iter(removals.map(|it| format!("{} {}", it["result"], it["error"])));
+        assert_eq!(results, [r#""rejected" "not-empty""#, r#""ok" null"#]);
+        let text = cluster.run(&["changelog", &url]).success().out;
+        assert_eq!(
+            text.matches(r#" result="rejected" error="not-empty""#)
+                .count(),
+            1,
+            "{text}"
+        );
+        cluster.kill_node(0);
+        cluster.start_node(0);
+    }
+}

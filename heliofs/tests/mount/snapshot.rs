@@ -1,5 +1,8 @@
 //! Snapshots: whole, read-only for everybody, and removed without a trace.
 
+mod moments;
+mod series;
+
 use crate::support;
 
 use std::fs;

@@ -257,3 +257,25 @@ fn hard_links_and_long_names_come_back_whole() {
     mount.unmount();
     cluster.run(&["fsck", &url, "--level", "data"]).success();
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn turning_the_trash_off_empties_it_and_spares_other_names() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("tidy", &["--trash-days", "7"]);
+    let (mount, url) = (cluster.mount("tidy"), cluster.volume_url("tidy"));
+    fs::write(mount.join("old"), vec![7; 300_000]).unwrap();
+    fs::remove_file(mount.join("old")).unwrap();
+    fs::create_dir(mount.join(".trash/mine")).unwrap();
+    cluster
+        .run(&["config", &url, "--trash-days", "1"])
+        .success();
+    assert_eq!(trashed(&mount.join(".trash")).len(), 1);
+    cluster
+        .run(&["config", &url, "--trash-days", "0"])
+        .success();
+    assert_eq!(names(&mount.join(".trash")), ["mine"]);
+    wait_for("free space", Duration::from_secs(60), || {
+        (cluster.volume("tidy")["used_bytes"] == 0).then_some(())
+    });
+}

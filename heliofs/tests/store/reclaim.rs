@@ -1,6 +1,7 @@
 //! Space is given back and nothing else is: gc, compaction and fsck against real mounts and a bucket that one can look into.
 
 mod aging;
+mod changes;
 mod pages;
 mod unmount;
 

@@ -49,6 +49,8 @@ pub struct ChangelogFollower {
     stream: Option<(Streaming<v1::ChangelogFrame>, Unpacker)>,
     traffic: Traffic,
     items: VecDeque<ChangelogItem>,
+    /// Those of the last frame, if they are wanted.
+    outcomes: Option<Vec<v1::CommandOutcome>>,
 }
 
 impl Cluster {
@@ -65,6 +67,7 @@ impl Cluster {
             stream: None,
             traffic: Traffic::default(),
             items: VecDeque::new(),
+            outcomes: None,
         }
     }
 }
@@ -77,6 +80,22 @@ impl ChangelogFollower {
     pub fn committed_at(mut self, time: UnixNanos) -> Self {
         self.after_time = time.0;
         self
+    }
+
+    /// Also asks what became of each command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_outcomes(mut self) -> Self {
+        self.outcomes = Some(Vec::new());
+        self
+    }
+
+    /// What became of the entry that [`Self::next`] has returned last, if the node knows.
+    #[doc(hidden)]
+    pub fn outcome(&self) -> Option<&v1::CommandOutcome> {
+        let outcomes = self.outcomes.as_ref()?;
+        let index = outcomes.binary_search_by_key(&self.after.seq, |it| it.seq);
+        outcomes.get(index.ok()?)
     }
 
     /// The position of the last entry handed out, or where it began.
@@ -109,6 +128,9 @@ impl ChangelogFollower {
             let Some(frame) = self.receive().await? else {
                 return Ok(None);
             };
+            if let Some(outcomes) = &mut self.outcomes {
+                *outcomes = frame.outcomes;
+            }
             let entries = frame.entries.into_iter().map(ChangelogItem::Entry);
             self.items.extend(entries);
             self.items.extend(frame.beat.map(ChangelogItem::Beat));
@@ -271,6 +293,7 @@ impl ChangelogFollower {
             after_time: self.after_time,
             follow: self.follow,
             packing: packing::ZSTD.to_owned(),
+            with_outcomes: self.outcomes.is_some(),
         });
         let timeout = self.cluster.options().attempt_timeout;
         match tokio::time::timeout(timeout, client.follow(request)).await {

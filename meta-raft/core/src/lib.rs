@@ -25,7 +25,7 @@ pub mod query;
 pub mod records;
 pub mod trash {
     //! How the trash names things.
-    pub use crate::ops::trash::{NAME, NAMES, hour_name};
+    pub use crate::ops::trash::{NAME, NAMES, hour_name, is_hour};
 }
 mod txn;
 pub mod view;

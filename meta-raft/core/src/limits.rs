@@ -5,6 +5,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// The highest behaviour that this build can apply. A volume's `core_level` is raised only by a logged command.
 pub const CORE_LEVEL_MAX: u32 = 18;
 
+/// From this feature version on, snapshots share unchanged files, and directories are copied in bulk.
+#[doc(hidden)]
+pub const CORE_LEVEL_SHARED_FILES: u32 = 18;
+
 /// What [`core_level_known`] answers.
 static KNOWN: AtomicU32 = AtomicU32::new(CORE_LEVEL_MAX);
 

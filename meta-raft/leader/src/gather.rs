@@ -83,7 +83,10 @@ pub async fn store_for_copy(
                 && holders.as_ref().is_some_and(|it| !it.contains(&session));
             !is_unrelated && (awaited.is_empty() || awaited.contains(&session))
         };
-        let mut left = volume.soft().unstored_among(call, wanted, now);
+        let mut left = match ask.keeper {
+            0 => volume.soft().unstored_among(call, wanted, now),
+            keeper => volume.soft().staging_among((keeper, call), wanted, now),
+        };
         let fails = left.iter().any(|(_, mount)| mount.files > 0);
         if !fails {
             // The search of a large directory continues in the next request.

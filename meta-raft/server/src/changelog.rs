@@ -25,6 +25,7 @@ use crate::raft::admin::RaftAdmin;
 use crate::raft::purge::LogHolds;
 use crate::sessions::Context;
 use crate::store::local::Place;
+use crate::store::outcomes::Outcomes;
 use crate::store::{LogStore, State};
 
 pub(crate) mod cursor;
@@ -392,6 +393,7 @@ impl Changelog for ChangelogService {
             after_time: UnixNanos(ask.after_time),
             sent: Instant::now(),
             follow: ask.follow,
+            with_outcomes: ask.with_outcomes,
             frames,
             packer,
             confined: grant.directory().map(|directory| {
@@ -438,6 +440,7 @@ struct Follower {
     /// When the last frame or heartbeat was sent. Commits of other volumes must not delay the next.
     sent: Instant,
     follow: bool,
+    with_outcomes: bool,
     frames: mpsc::Sender<Result<v1::ChangelogFrame, Status>>,
     packer: Option<Packer>,
     /// Of a token that opens one directory.
@@ -487,9 +490,16 @@ impl Follower {
         let mut found = Found::default();
         // All of them are applied.
         self.projection.loaded = self.state.loaded(self.projection.volume);
+        let mut recorded = self.outcomes(entries.len())?;
+        let mut outcomes = Vec::new();
         for entry in entries {
+            let (index, before) = (entry.log_id.index, found.entries.len());
             self.projection.entry(&entry, &mut found)?;
-            self.next_index = entry.log_id.index + 1;
+            if let Some(recorded) = &mut recorded {
+                let new = found.entries[before..].iter().filter_map(|it| it.position);
+                outcomes.extend(new.filter_map(|it| recorded.take(index, it.seq)));
+            }
+            self.next_index = index + 1;
         }
         self.projection.expect_history(self.after_time)?;
         while !found.entries.is_empty() || !found.digests.is_empty() {
@@ -499,8 +509,14 @@ impl Follower {
             if let Some(confined) = &self.confined {
                 entries.iter_mut().for_each(|entry| confined.recount(entry));
             }
+            let last = entries
+                .last()
+                .and_then(|it| it.position)
+                .unwrap_or_default();
+            let sent = outcomes.partition_point(|it| it.seq <= last.seq);
             let frame = v1::ChangelogFrame {
                 entries,
+                outcomes: outcomes.drain(..sent).collect(),
                 // With the last entries: what they are of comes before.
                 digests: match found.entries.is_empty() {
                     true => std::mem::take(&mut found.digests),
@@ -517,6 +533,16 @@ impl Follower {
             return Err(Status::not_found("the volume was destroyed"));
         }
         Ok(())
+    }
+
+    /// The outcomes in the next `count` entries, if the reader wants them.
+    fn outcomes(&self, count: usize) -> Result<Option<Outcomes>, Status> {
+        if !self.with_outcomes {
+            return Ok(None);
+        }
+        let entries = self.next_index..self.next_index + count as u64;
+        let recorded = self.state.outcomes(self.projection.volume, entries);
+        recorded.map(Some).map_err(internal)
     }
 
     /// How many of the entries may be sent, as soon as that is any. Mirrors know nothing of the source's proxies: they get an entry

@@ -6,6 +6,7 @@
 //! - `kept`: restores the inline data and the locations that a promoted mirror has kept
 //! - [`pins`]: moves forward what is shown of a region's own bucket
 //! - [`trash`]: removes hours of the trash that are over; [`trash_names`]: notes there what its entries can't hold
+//! - `interrupted`: removes snapshots that will never be complete
 //! - [`room`]: stops what grows before the metadata's disks are full
 //! - `clock`: records the retention clock, and corrects the time of volumes
 //! - [`beats`]: says how far a volume is, and its digest
@@ -13,6 +14,7 @@
 pub mod beats;
 mod clock;
 mod copies;
+mod interrupted;
 mod kept;
 pub mod pins;
 pub mod reign;

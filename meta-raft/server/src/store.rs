@@ -9,6 +9,7 @@
 //! - `copies`: what this region's bucket lacks; `copy_state`: what that comes to
 //! - `kept`: inline data that a mirror keeps for segments which that bucket lacks
 //! - `pins`: records held as they were at one position; `shown`: kept on disk, when that position stands still
+//! - `changed`: what has changed since compaction last looked; `outcomes`: which commands were rejected
 //! - `deletion_queue`: finds the oldest segment that waits for deletion
 //! - `dirty`: segments that proxies have yet to upload
 //! - `backups`: what a backup retains; `scratch`: a temporary database into which one is replayed
@@ -19,6 +20,7 @@
 //! - [`directory`]: which `state-<n>` is live, and how another takes its place
 
 mod backups;
+mod changed;
 mod copies;
 mod copy_state;
 mod deletion_queue;
@@ -35,6 +37,7 @@ pub mod log;
 mod log_sizes;
 mod mirrors;
 pub mod objects;
+pub(crate) mod outcomes;
 mod pins;
 mod scratch;
 mod scrub;

@@ -135,6 +135,7 @@ impl Cluster {
             seq: after,
         });
         let request = v1::FollowRequest {
+            with_outcomes: false,
             after_time: 0,
             packing: String::new(),
             volume: VOLUME.into(),

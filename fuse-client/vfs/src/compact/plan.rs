@@ -7,7 +7,7 @@
 //!
 //! 1. A sparse segment is emptied. That writes at most 70 bytes for each 30 that it frees.
 //! 2. The runs of a fragmented window are merged.
-//! 3. Small segments are merged.
+//! 3. Small segments are merged, if their frames are so small that the requests cost more than the bytes.
 //!
 //! The largest part of a merge is at most [`GROWTH`] times the others together. Each merge thus puts
 //! a byte into a larger unit, so their number grows only with the logarithm of the window's size, and
@@ -37,6 +37,11 @@ const SMALL_DIVISOR: u64 = 4;
 /// The same for a segment with several frames. A reader of its files needs several requests to find
 /// out that it wants all of them.
 const SMALL_PACKED_DIVISOR: u64 = 2;
+
+/// A segment whose frames have this size on average stays, however small it is. One request reads
+/// each of its files, and a rewrite would empty warm caches and cross to every mirror again. Smaller
+/// writes are packed from the start, unless they exceed the allowance for inline data.
+const LONE_FRAME_BYTES: u64 = 128 << 10;
 
 /// A merge needs this many small parts. A file that was written in one go can have two in each
 /// window, at its ends.
@@ -74,6 +79,23 @@ impl Policy {
             SMALL_DIVISOR
         };
         bytes < self.window_bytes / divisor
+    }
+
+    /// Whether the third rule applies to a segment with this much live data in so many frames.
+    pub(super) fn is_worth_merging(self, bytes: u64, frames: usize) -> bool {
+        self.is_small(bytes, frames) && bytes < LONE_FRAME_BYTES * frames as u64
+    }
+
+    /// Where the window of a file's `offset` begins.
+    pub(super) fn window_start(self, offset: u64) -> u64 {
+        offset - offset % self.window_bytes
+    }
+
+    /// Where those windows begin in which an extent has only a small part.
+    pub(super) fn windows_with_small_parts(self, extent: &v1::Extent) -> impl Iterator<Item = u64> {
+        let parts = self.windows(extent.offset..extent.offset + extent.length);
+        let small = parts.filter(move |(_, part)| self.is_small(part.end - part.start, 1));
+        small.map(move |(window, _)| window * self.window_bytes)
     }
 
     /// Whether a frame is full enough to be copied as it is. Its copy must not be sparse again.
@@ -300,7 +322,7 @@ fn segments_to_empty(
             Some(Reason::Fragment) | None => false,
         };
         emptied.extend(must_move.then_some(id));
-        small.extend(policy.is_small(live, frames).then_some((id, live)));
+        small.extend(policy.is_worth_merging(live, frames).then_some((id, live)));
     }
     emptied.extend(to_merge(small));
     emptied

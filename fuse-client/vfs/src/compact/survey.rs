@@ -3,9 +3,13 @@
 //! A segment's record counts a shared byte once for each reference, and says nothing about files.
 //! The survey therefore reads the extents twice: by segment to find those that are sparse or small,
 //! and by file to find fragmented windows.
+//!
+//! The leader remembers which segments have changed since a survey last ended, and lists only those.
+//! Only the windows in which they have small runs can have become fragmented.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use heliofs_proto::limits::FRAME_BYTES_MAX;
 use heliofs_proto::v1::{self, maintain::Ask, maintained::Answer};
 
 use super::plan::{Batch, Covered, FrameId, Policy, Reason, by_segment, is_sparse, to_merge};
@@ -13,6 +17,12 @@ use super::{CompactError, Compacted, Compactor, Placed, find_page};
 
 /// Segments that are examined together, and that are planned together.
 const BATCH: usize = 512;
+
+/// A survey that leaves more segments for the next one does not count as ended.
+const PENDING_MAX: usize = 16_384;
+
+/// With more windows to read, it reads all files.
+const WINDOWS_MAX: usize = 1 << 20;
 
 /// The request that comes next.
 enum Cursor {
@@ -24,6 +34,8 @@ enum Cursor {
     Files {
         from: (u64, u64),
     },
+    /// Tells the leader, once the last batch has been compacted.
+    Report,
     End,
 }
 
@@ -47,6 +59,10 @@ pub struct Survey {
     /// Segments that are only on proxies, or damaged.
     unreadable: BTreeSet<u64>,
     examined: u64,
+    /// The files and offsets of the windows to read. `None` stands for all.
+    windows: Option<BTreeSet<(u64, u64)>>,
+    /// What the leader is told at the end, unless something was left undone.
+    report: Option<v1::Surveyed>,
 }
 
 impl Survey {
@@ -62,12 +78,14 @@ impl Survey {
             runs: BTreeMap::new(),
             unreadable,
             examined: 0,
+            windows: Some(BTreeSet::new()),
+            report: None,
         }
     }
 
     /// Whether the pass is over, and its last candidates have been compacted.
     pub fn has_ended(&self) -> bool {
-        matches!(self.cursor, Cursor::End) && self.batch.is_empty()
+        matches!(self.cursor, Cursor::End)
     }
 
     /// How many segments the pass has examined.
@@ -77,7 +95,7 @@ impl Survey {
 
     /// Whether [`Self::compact`] is the next step. Otherwise it is [`Self::search`].
     pub fn has_batch(&self) -> bool {
-        self.batch.len() >= BATCH || matches!(self.cursor, Cursor::End)
+        self.batch.len() >= BATCH || matches!(self.cursor, Cursor::Report) && !self.batch.is_empty()
     }
 
     /// Compacts a batch of the candidates.
@@ -88,7 +106,9 @@ impl Survey {
         let rest = rest.map(|id| self.batch.split_off(&id)).unwrap_or_default();
         let mut batch = std::mem::replace(&mut self.batch, rest);
         batch.retain(|id, _| !self.unreadable.contains(id));
+        let report = self.report.take();
         let done = compactor.run(batch, self.policy.live_percent_max).await?;
+        self.report = report;
         let unreadable = done.unreadable.iter().map(|(_, extent, _)| extent.segment);
         self.unreadable.extend(unreadable);
         Ok(done)
@@ -100,20 +120,24 @@ impl Survey {
     pub async fn search(&mut self, compactor: &Compactor<'_>) -> Result<(), CompactError> {
         let session = compactor.session;
         match &mut self.cursor {
-            Cursor::Segments { after } => {
-                let ask = Ask::ListSegments(v1::ListSegments {
-                    after: *after,
-                    segments_max: BATCH as u32,
-                });
-                let Answer::Segments(page) = session.maintain(ask).await? else {
-                    return Err(CompactError::Answer);
-                };
+            &mut Cursor::Segments { after } => {
+                let page = self.list(compactor, after, None).await?;
+                if after == 0 {
+                    self.report = Some(v1::Surveyed {
+                        seq: page.seq,
+                        ..v1::Surveyed::default()
+                    });
+                }
                 self.begin_page(page);
             }
             Cursor::Sharing(sharing) => {
                 let ids: Vec<u64> = sharing.page.segments.iter().map(|it| it.id).collect();
                 let (extents, next) = find_page(session, &ids, sharing.from).await?;
-                for (_, extent) in extents {
+                for (ino, extent) in extents {
+                    if let Some(windows) = &mut self.windows {
+                        let starts = self.policy.windows_with_small_parts(&extent);
+                        windows.extend(starts.map(|start| (ino, start)));
+                    }
                     let new = sharing.covered.add(&extent).into_iter();
                     let bytes: u64 = new.map(|range| range.end - range.start).sum();
                     *sharing
@@ -121,6 +145,7 @@ impl Survey {
                         .entry((extent.segment, extent.frame))
                         .or_default() += bytes;
                 }
+                self.windows.take_if(|it| it.len() > WINDOWS_MAX);
                 match next {
                     Some(next) => sharing.from = next,
                     None => {
@@ -133,17 +158,63 @@ impl Survey {
             Cursor::Files { from } => {
                 let (extents, next) = find_page(session, &[], *from).await?;
                 self.see_files(&extents);
-                if next.is_none() {
-                    self.end_window();
+                self.read_files_from(next);
+            }
+            Cursor::Report => {
+                if let Some(mut report) = self.report.clone() {
+                    report.pending.extend(&self.unreadable);
+                    if report.pending.len() <= PENDING_MAX {
+                        self.list(compactor, u64::MAX, Some(report)).await?;
+                    }
                 }
-                self.cursor = next.map_or(Cursor::End, |from| Cursor::Files { from });
+                self.cursor = Cursor::End;
             }
             Cursor::End => {}
         }
         Ok(())
     }
 
+    async fn list(
+        &self,
+        compactor: &Compactor<'_>,
+        after: u64,
+        surveyed: Option<v1::Surveyed>,
+    ) -> Result<v1::SegmentPage, CompactError> {
+        let ask = Ask::ListSegments(v1::ListSegments {
+            after,
+            segments_max: BATCH as u32,
+            live_percent_max: self.policy.live_percent_max,
+            surveyed,
+        });
+        match compactor.session.maintain(ask).await? {
+            Answer::Segments(page) => Ok(page),
+            _ => Err(CompactError::Answer),
+        }
+    }
+
+    /// Continues with the first extent from `next` on that may be in a window to read.
+    fn read_files_from(&mut self, next: Option<(u64, u64)>) {
+        let from = next.and_then(|(ino, offset)| {
+            let Some(windows) = &self.windows else {
+                return next;
+            };
+            let unfinished = (ino, self.policy.window_start(offset));
+            let &(wanted, start) = windows.range(unfinished..).next()?;
+            // An extent that reaches into the window may begin so far before it.
+            next.max(Some((wanted, start.saturating_sub(FRAME_BYTES_MAX))))
+        });
+        if from.is_none() {
+            self.end_window();
+        }
+        self.cursor = from.map_or(Cursor::Report, |from| Cursor::Files { from });
+    }
+
     fn begin_page(&mut self, page: v1::SegmentPage) {
+        if !page.only_changed {
+            self.windows = None;
+        } else if let Some(report) = &mut self.report {
+            report.only_changed = true;
+        }
         if page.segments.is_empty() {
             return self.end_page(&page, &BTreeMap::new());
         }
@@ -170,8 +241,13 @@ impl Survey {
             if is_sparse(live, data_bytes, self.policy.live_percent_max) {
                 self.batch.insert(id, Reason::Sparse { data_bytes });
             }
-            if self.policy.is_small(live, frames) {
+            if self.policy.is_worth_merging(live, frames) {
                 self.small.push((id, live));
+                // If it stays, it may be merged with segments that are written later.
+                self.report.take_if(|it| it.pending.len() >= PENDING_MAX);
+                if let Some(report) = &mut self.report {
+                    report.pending.push(id);
+                }
             }
         }
         let last = page.segments.last().filter(|_| !page.end);
@@ -181,10 +257,10 @@ impl Survey {
                 self.batch.entry(id).or_insert(Reason::Fragment);
             }
         }
-        self.cursor = match last {
-            Some(last) => Cursor::Segments { after: last.id },
-            None => Cursor::Files { from: (0, 0) },
-        };
+        match last {
+            Some(last) => self.cursor = Cursor::Segments { after: last.id },
+            None => self.read_files_from(Some((0, 0))),
+        }
     }
 
     fn see_files(&mut self, extents: &[Placed]) {

@@ -67,6 +67,7 @@ async fn still_sparse(
             lookups.push(session.maintain(Ask::ListSegments(v1::ListSegments {
                 after: id.saturating_sub(1),
                 segments_max: 1,
+                ..v1::ListSegments::default()
             })));
         }
         let answers = try_join_all(lookups).await?;
@@ -131,14 +132,15 @@ impl Surveys {
                 self.searched += began.elapsed();
             }
         }
+        if survey.has_ended() {
+            self.current = None;
+            self.rests_until = Some(Instant::now() + self.searched * SURVEY_REST_FACTOR);
+            return Ok(Compacted::default());
+        }
         if !survey.has_batch() {
             return Ok(Compacted::default());
         }
         let done = survey.compact(compactor).await;
-        if survey.has_ended() {
-            self.current = None;
-            self.rests_until = Some(Instant::now() + self.searched * SURVEY_REST_FACTOR);
-        }
         // What has failed is tried again, even if the volume stays as it is.
         let done = done.inspect_err(|_| self.position = None)?;
         let unreadable = done.unreadable.iter().map(|(_, extent, _)| extent.segment);

@@ -1,6 +1,7 @@
 //! Shows or changes a volume's settings.
 
 mod rebucket;
+mod trash;
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub struct ConfigOptions {
     pub capacity_bytes: Option<u64>,
     /// The limit on the number of files and directories. 0 means no limit.
     pub inodes: Option<u64>,
-    /// How many days deleted files stay in the trash.
+    /// How many days deleted files stay in the trash. 0 also empties it.
     pub trash_days: Option<u32>,
     /// How long an unreferenced object stays in the bucket.
     pub deletion_grace: Option<Duration>,
@@ -209,6 +210,9 @@ pub async fn configure(
     } else {
         volume
     };
+    if options.trash_days == Some(0) && volume.mirror.is_none() {
+        trash::empty(target, progress).await?;
+    }
     if let Some(moving) = moving {
         moving.finish().await.map_err(|error| {
             error.hint("the volume uses the new bucket, which may lack recent objects; keep the old one, and repeat the command to complete the move")

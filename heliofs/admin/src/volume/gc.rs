@@ -5,11 +5,12 @@
 //! was given out, its session is over (or it was freed), nothing refers to it and it does not wait in the deletion queue. On any
 //! doubt or error nothing more is deleted.
 
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::{SegmentState, Volume};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::progress::{Progress, Unit};
@@ -22,7 +23,10 @@ const PAGE: usize = segments::PAGE as usize;
 /// Objects of the deletion queue that are leased at once.
 const EXPIRED: u32 = 512;
 
-/// Deletions in flight.
+/// Prefixes that are examined at once.
+const LISTINGS: usize = 8;
+
+/// Deletions in flight for each of them.
 const DELETES: usize = 16;
 
 /// What [`gc`] does with the leaks that it finds. By default it only reports them.
@@ -217,64 +221,89 @@ async fn collect(
     names_max: usize,
     progress: &dyn Progress,
 ) -> Result<GcReport> {
-    let mut found = GcReport::default();
+    let collector = Collector {
+        bucket,
+        volume,
+        session,
+        delete,
+        names_max,
+        found: Mutex::default(),
+    };
     let bar = progress.stage("gc", 256, Unit::Items);
-    for group in 0..=u8::MAX {
-        let mut listing = bucket.list_pages(&format!("{group:02x}/")).fuse();
+    let mut prefixes = futures::stream::iter(0..=u8::MAX)
+        .map(|group| collector.prefix(group))
+        .buffer_unordered(LISTINGS)
+        // Without the box, the compiler cannot prove that the operation is `Send`.
+        .boxed();
+    while prefixes.try_next().await?.is_some() {
+        bar.advance(1);
+    }
+    drop(prefixes);
+    let mut found = collector.found.into_inner();
+    found.leaks.sort_by(|a, b| a.object.cmp(&b.object));
+    found.unknown.sort();
+    found.foreign.sort();
+    Ok(found)
+}
+
+/// Examines the prefixes of a bucket.
+struct Collector<'a> {
+    bucket: &'a blockstore::Bucket,
+    volume: &'a Volume,
+    session: &'a meta_client::Session,
+    delete: Option<Authority>,
+    names_max: usize,
+    found: Mutex<GcReport>,
+}
+
+impl Collector<'_> {
+    async fn prefix(&self, group: u8) -> Result<()> {
+        let mut listing = self.bucket.list_pages(&format!("{group:02x}/")).fuse();
         let mut named = Vec::new();
         loop {
             // First the bucket, then the metadata: what was uploaded in between is not in the listing.
             while named.len() < PAGE
                 && let Some(listed) = listing.next().await
             {
+                let mut found = self.found.lock();
                 for (name, length) in listed? {
                     found.objects += 1;
                     match segments::parse_name(&name) {
                         Some(id) => named.push((id, length)),
-                        None => found.add_foreign(name, names_max),
+                        None => found.add_foreign(name, self.names_max),
                     }
                 }
             }
             if named.is_empty() {
-                break;
+                return Ok(());
             }
             let page = named.split_off(named.len().saturating_sub(PAGE));
-            let leaks = leaks_among(session, &page, &mut found, names_max).await?;
-            if let Some(authority) = delete
+            let leaks = self.leaks_among(&page).await?;
+            if let Some(authority) = self.delete
                 && !leaks.is_empty()
             {
-                let owned = guard::ownership(authority, volume, bucket)
+                let owned = guard::ownership(authority, self.volume, self.bucket)
                     .await?
                     .required()?;
                 // Clusters in an earlier epoch must stop deleting before this one starts.
-                bucket
-                    .check_epoch(volume.position.unwrap_or_default().epoch)
-                    .await?;
-                found.deleted +=
-                    delete_all(&owned, leaks.iter().map(|(id, _)| *id).collect()).await?;
+                let epoch = self.volume.position.unwrap_or_default().epoch;
+                self.bucket.check_epoch(epoch).await?;
+                let deleted = delete_all(&owned, leaks).await?;
+                self.found.lock().deleted += deleted;
             }
         }
-        bar.advance(1);
     }
-    Ok(found)
-}
 
-async fn leaks_among(
-    session: &meta_client::Session,
-    page: &[(SegmentId, u64)],
-    found: &mut GcReport,
-    names_max: usize,
-) -> Result<Vec<(SegmentId, u64)>> {
-    let ids: Vec<u64> = page.iter().map(|(id, _)| id.0).collect();
-    let states = segments::states(session, &ids).await?;
-    let mut leaks = Vec::new();
-    for ((id, length), state) in page.iter().zip(states) {
-        found.add_segment(*id, *length, state, names_max);
-        if state == SegmentState::Leaked {
-            leaks.push((*id, *length));
+    async fn leaks_among(&self, page: &[(SegmentId, u64)]) -> Result<Vec<SegmentId>> {
+        let ids: Vec<u64> = page.iter().map(|(id, _)| id.0).collect();
+        let states = segments::states(self.session, &ids).await?;
+        let (mut found, mut leaks) = (self.found.lock(), Vec::new());
+        for ((id, length), state) in page.iter().zip(states) {
+            found.add_segment(*id, *length, state, self.names_max);
+            leaks.extend((state == SegmentState::Leaked).then_some(*id));
         }
+        Ok(leaks)
     }
-    Ok(leaks)
 }
 
 async fn delete_all(bucket: &Owned<'_>, ids: Vec<SegmentId>) -> Result<u64> {

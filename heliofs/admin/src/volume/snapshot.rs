@@ -5,6 +5,7 @@
 pub(super) mod access;
 pub(super) mod layout;
 
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -16,9 +17,8 @@ use meta_client::{ClientError, Session};
 use meta_core::limits::CORE_LEVEL_QUOTAS;
 use serde::Serialize;
 
-use self::layout::{DIRECTORY, SOURCE};
+use self::layout::{DIRECTORY, Marks, ROTATED, SOURCE};
 use crate::progress::Progress;
-use crate::volume::clone::Cloned;
 use crate::volume::clone::cloner::{Cloner, Kind};
 use crate::volume::rmr::Removed;
 use crate::volume::{paths, serialize};
@@ -38,8 +38,11 @@ pub struct Created {
     pub entries: u64,
     /// The size of its files.
     pub bytes: u64,
-    /// As [`Cloned::source_changed`].
+    /// As [`Cloned::source_changed`](super::clone::Cloned::source_changed).
     pub source_changed: bool,
+    /// The names of the snapshots that [`rotate`] has removed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<String>,
 }
 
 /// A snapshot as [`list`] reports it.
@@ -112,28 +115,59 @@ pub async fn create(
     name: Option<&str>,
     progress: &dyn Progress,
 ) -> Result<Created> {
-    require_root()?;
-    let name = name.map_or_else(name_of_now, str::to_owned);
-    check_name(&name)?;
-    let session = target.session(false).await?;
-    let outcome = make(&session, directory, &name, progress).await;
-    session.detach().await;
-    let cloned = outcome?;
-    Ok(Created {
-        path: format!("/{DIRECTORY}/{name}"),
-        name,
-        entries: cloned.entries,
-        bytes: cloned.bytes,
-        source_changed: cloned.source_changed,
-    })
+    take(target, directory, (name, None), progress).await
 }
 
-async fn make(
-    session: &Session,
-    inside: &Path,
-    name: &str,
+/// Like [`create`], and then removes all but the newest `keep` snapshots that this function has
+/// taken of `directory`. It removes no other snapshot, and none if it cannot take the new one.
+///
+/// # Errors
+///
+/// Fails in the same cases as [`create`].
+pub async fn rotate(
+    target: &Target,
+    directory: &Path,
+    name: Option<&str>,
+    keep: NonZeroUsize,
     progress: &dyn Progress,
-) -> Result<Cloned> {
+) -> Result<Created> {
+    take(target, directory, (name, Some(keep)), progress).await
+}
+
+async fn take(
+    target: &Target,
+    directory: &Path,
+    (name, keep): (Option<&str>, Option<NonZeroUsize>),
+    progress: &dyn Progress,
+) -> Result<Created> {
+    require_root()?;
+    name.map_or(Ok(()), check_name)?;
+    let session = target.session(false).await?;
+    let outcome = async {
+        let inside = source(&session, directory).await?;
+        let marks = Marks {
+            source: inside.to_string(),
+            is_rotated: keep.is_some(),
+        };
+        let mut created = make(&session, (&inside, &marks), name, progress).await?;
+        if let Some(keep) = keep {
+            let removed = remove_oldest(&session, &marks.source, keep).await;
+            created.removed = removed.map_err(|error| {
+                error.hint(format!(
+                    "the snapshot `{}` is complete, and the next run removes the old ones",
+                    created.name
+                ))
+            })?;
+        }
+        Ok(created)
+    };
+    let outcome = outcome.await;
+    session.detach().await;
+    outcome
+}
+
+/// The path of a directory of which a snapshot can be taken.
+async fn source(session: &Session, inside: &Path) -> Result<VolumePath> {
     if session.welcome().settings.unwrap_or_default().core_level < CORE_LEVEL_QUOTAS {
         return Err(Error::new("the volume's feature version does not support snapshots").hint(
             "once all metadata nodes and mirrors run this release, run `heliofs config META-URL --core-level 2`",
@@ -153,10 +187,74 @@ async fn make(
             .with_kind(ErrorKind::NotADirectory)
             .hint("`cp --reflink=auto` shares the data of single files"));
     }
+    Ok(inside)
+}
+
+async fn make(
+    session: &Session,
+    (inside, marks): (&VolumePath, &Marks),
+    chosen: Option<&str>,
+    progress: &dyn Progress,
+) -> Result<Created> {
     directory(session).await?;
-    let cloner = Cloner::new(session, Kind::Snapshot { source: shown }, progress);
-    let to = VolumePath::parse(DIRECTORY)?.join(name)?;
-    cloner.run(&inside, &to).await
+    let earlier = snapshots_of(session, &marks.source).await?;
+    let base = earlier.last().map_or(0, |it| it.inode);
+    let cloner = Cloner::new(session, Kind::Snapshot { marks, base }, progress);
+    let now = name_of_now();
+    let (mut name, mut number) = (chosen.unwrap_or(&now).to_owned(), 1);
+    loop {
+        let to = VolumePath::parse(DIRECTORY)?.join(&name)?;
+        match cloner.run(inside, &to).await {
+            // Timers take snapshots of several directories in the same second.
+            Err(error)
+                if chosen.is_none()
+                    && error.kind() == ErrorKind::AlreadyExists
+                    && paths::find(session, &to).await?.is_some() =>
+            {
+                number += 1;
+                name = format!("{now}-{number}");
+            }
+            cloned => {
+                return cloned.map(|cloned| Created {
+                    path: to.to_string(),
+                    name,
+                    entries: cloned.entries,
+                    bytes: cloned.bytes,
+                    source_changed: cloned.source_changed,
+                    removed: Vec::new(),
+                });
+            }
+        }
+    }
+}
+
+/// The complete snapshots of `source`, from the oldest on. Their order does not depend on a clock.
+async fn snapshots_of(session: &Session, source: &str) -> Result<Vec<Snapshot>> {
+    let mut found = all(session, false).await?;
+    found.retain(|it| it.source == source && !it.name.starts_with('.'));
+    Ok(found)
+}
+
+/// Returns the names of the rotated snapshots that it has removed.
+async fn remove_oldest(session: &Session, source: &str, keep: NonZeroUsize) -> Result<Vec<String>> {
+    let mut rotated = Vec::new();
+    for snapshot in snapshots_of(session, source).await? {
+        let mark = session.get_xattr(Ino(snapshot.inode), Bytes::from_static(ROTATED));
+        match mark.await {
+            Ok(_) => rotated.push(snapshot.name),
+            Err(ClientError::Verdict(FsError::NoAttribute | FsError::Stale)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    rotated.truncate(rotated.len().saturating_sub(keep.get()));
+    for name in &rotated {
+        match remove_all(session, std::slice::from_ref(name)).await {
+            // Another run has removed it.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            other => other?,
+        }
+    }
+    Ok(rotated)
 }
 
 /// Makes `/.snapshots` unless it exists.

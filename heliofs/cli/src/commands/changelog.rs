@@ -1,6 +1,7 @@
 //! `heliofs changelog`: prints a volume's history, from any replica, and who made it.
 
 mod mounts;
+mod outcome;
 mod readers;
 
 use clap::Args;
@@ -51,7 +52,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         seq: from.seq.saturating_sub(1),
         ..from
     };
-    let mut follower = target.cluster.follow(&target.volume, after, options.follow);
+    let follower = target.cluster.follow(&target.volume, after, options.follow);
+    let mut follower = follower.with_outcomes();
     let mut mounts = Mounts::new(&target);
     let mut readers = options.follow.then(|| Readers::new(&target));
     let mut stop = Stop::catch()?;
@@ -74,7 +76,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
                     mount = mount => mount,
                     _ = stop.wait() => return Ok(()),
                 };
-                print(&entry, mount, json)?;
+                print(&entry, follower.outcome(), mount, json)?;
                 left -= 1;
             }
             // Shown by --follow only on request: silence is the normal state of a volume.
@@ -85,11 +87,20 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     Ok(())
 }
 
-fn print(entry: &v1::ChangelogEntry, mount: Option<&Mount>, json: bool) -> Outcome {
+fn print(
+    entry: &v1::ChangelogEntry,
+    outcome: Option<&v1::CommandOutcome>,
+    mount: Option<&Mount>,
+    json: bool,
+) -> Outcome {
+    let result = outcome::fields(outcome);
     if json {
         let mut line = as_json(entry);
         line["host"] = json!(mount.map(|mount| &mount.host));
         line["mount_point"] = json!(mount.and_then(Mount::mount_point));
+        for (key, value) in result {
+            line[key] = value;
+        }
         return output::line(line);
     }
     let position = Position::from(entry.position.unwrap_or_default());
@@ -105,8 +116,12 @@ fn print(entry: &v1::ChangelogEntry, mount: Option<&Mount>, json: bool) -> Outco
     };
     let user = user(&command).map_or(String::new(), |user| format!(" user={user}"));
     let mount = mount.map_or(String::new(), |mount| format!(" mount={mount}"));
+    let result = result.iter().filter(|(_, value)| *value != outcome::OK);
+    let result: String = result
+        .map(|(key, value)| format!(" {key}={value}"))
+        .collect();
     output::line(format_args!(
-        "{position}\t{}\t{:016x}\t{name} {fields}{user}{mount}",
+        "{position}\t{}\t{:016x}\t{name} {fields}{user}{mount}{result}",
         show_time(entry.time),
         command.session
     ))

@@ -37,7 +37,7 @@ pub(crate) struct Options {
     /// Limit on the number of files and directories. 0 means no limit.
     #[arg(long, value_name = "N")]
     inodes: Option<u64>,
-    /// How many days deleted files stay in the trash.
+    /// How many days deleted files stay in the trash. 0 turns the trash off and empties it.
     #[arg(long, value_name = "DAYS")]
     trash_days: Option<u32>,
     /// How long an unreferenced object stays in the bucket.

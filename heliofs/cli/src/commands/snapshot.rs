@@ -1,5 +1,6 @@
 //! `heliofs snapshot`: creates, lists and removes read-only copies of directories.
 
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
@@ -37,6 +38,10 @@ pub(crate) struct CreateOptions {
     /// The snapshot's name [default: the current time in UTC, such as 2026-11-22T10-15-00].
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    /// Afterwards, remove all but the newest N snapshots of this directory that were created with
+    /// --keep. Other snapshots are never removed.
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
 }
 
 /// Of which volume.
@@ -84,7 +89,11 @@ async fn create(options: CreateOptions, json: bool) -> Outcome {
         return Err(Failure::usage("exactly one directory is required")
             .hint("use --name NAME to name the snapshot"));
     };
-    let created = snapshot::create(&target, &place.inside, name, &Bars { json }).await?;
+    let (directory, bars) = (&place.inside, Bars { json });
+    let created = match options.keep {
+        Some(keep) => snapshot::rotate(&target, directory, name, keep, &bars).await?,
+        None => snapshot::create(&target, directory, name, &bars).await?,
+    };
     if json {
         return print_result(&created);
     }
@@ -93,7 +102,11 @@ async fn create(options: CreateOptions, json: bool) -> Outcome {
         created.path,
         created.entries,
         show_size(created.bytes)
-    ))
+    ))?;
+    for name in &created.removed {
+        output::line(format_args!("removed the snapshot {name}"))?;
+    }
+    Ok(())
 }
 
 async fn list(options: ListOptions, json: bool) -> Outcome {

@@ -28,6 +28,9 @@ pub(super) fn check(records: &Records, found: &mut Found) {
             (FileKind::File, 0) => inode.attr_flags() & unnamed,
             _ => 0,
         };
+        if inode.is_snapshot() && !inode.is_directory() {
+            flags |= inode.attr_flags() & AttrFlag::Shared as u32;
+        }
         let (mut count, mut bytes) = (0, 0);
         for ((_, name), value) in records
             .xattrs

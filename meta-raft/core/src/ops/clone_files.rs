@@ -1,9 +1,12 @@
 //! CloneFiles: copies many files into a directory by sharing their extents.
+//!
+//! The inodes of snapshots never change, so a snapshot needs only an entry for a file that an
+//! earlier one has copied and that has not changed since.
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::CORE_LEVEL_VIEWS;
+use heliofs_proto::limits::{CORE_LEVEL_VIEWS, LINKS_MAX};
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::erase::offset_of;
@@ -13,9 +16,10 @@ use crate::change::Corruption;
 use crate::inline;
 use crate::keys::{self, Tag};
 use crate::limits::{
-    CORE_LEVEL_SMALL_DATA, EXTENTS_PER_COPY, IN_PLACE_RECORDS_MAX, INODES_PER_COMMAND,
+    CORE_LEVEL_SHARED_FILES, CORE_LEVEL_SMALL_DATA, EXTENTS_PER_COPY, IN_PLACE_RECORDS_MAX,
+    INODES_PER_COMMAND,
 };
-use crate::records::{ExtentRecord, InodeRecord, Record, SNAPSHOT, Version};
+use crate::records::{ExtentRecord, InodeRecord, NameRecord, Record, SNAPSHOT, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
 
@@ -36,6 +40,28 @@ struct Original {
     xattrs: Vec<(Bytes, Bytes)>,
 }
 
+/// What a command asks for, as far as the volume's feature version supports it.
+#[derive(Clone, Copy)]
+struct Terms {
+    unchanged_since: Option<u64>,
+    with_directories: bool,
+    base: Option<Ino>,
+}
+
+impl Terms {
+    fn of<V: View>(txn: &Txn<V>, op: &v1::CloneFiles) -> Self {
+        let unchanged_since = op
+            .unchanged_since
+            .filter(|_| txn.core_level >= CORE_LEVEL_VIEWS);
+        let shares = unchanged_since.is_some() && txn.core_level >= CORE_LEVEL_SHARED_FILES;
+        Self {
+            unchanged_since,
+            with_directories: shares && op.with_directories,
+            base: (shares && txn.caller.snapshot && op.base != 0).then_some(Ino(op.base)),
+        }
+    }
+}
+
 /// Copies the leading files of `op`, each of them whole or not at all.
 ///
 /// Rejected as a whole: `NOT_SUPPORTED` below feature version 15 and for too much inline data,
@@ -44,19 +70,48 @@ pub(crate) fn clone_files<V: View>(txn: &mut Txn<V>, op: &v1::CloneFiles) -> OpR
     if txn.core_level < CORE_LEVEL_SMALL_DATA {
         return Err(FsError::NotSupported.into());
     }
-    let parent = Ino(op.parent);
+    let (parent, terms) = (Ino(op.parent), Terms::of(txn, op));
     let mut directory = dir::live_directory(txn, parent)?;
+    let mtime = directory.mtime;
     let (mut reply, mut balance) = (v1::Reply::default(), Balance::growing());
     let (mut records, mut bytes) = (0, 0);
     let (mut last_owner, mut with_inline) = (None, None);
-    let since = op
-        .unchanged_since
-        .filter(|_| txn.core_level >= CORE_LEVEL_VIEWS);
     for file in op.files.iter().take(INODES_PER_COMMAND) {
-        let original = match read(txn, parent, file, since) {
-            Ok(original) => original,
+        let earlier: Option<NameRecord> = match terms.base {
+            Some(base) => txn.get(&keys::name(txn.volume, base, &file.name))?,
+            None => None,
+        };
+        let base = earlier.as_ref().filter(|it| it.kind == FileKind::Directory);
+        let mut outcome = v1::CommittedFile {
+            base: base.map_or(0, |it| it.ino.0),
+            ..v1::CommittedFile::default()
+        };
+        let found = examine(txn, parent, file, terms).and_then(|inode| {
+            let ino = Ino(file.source);
+            match shareable(txn, earlier, (ino, &inode), &directory)? {
+                Some(shared) => Ok(Found::Shared(shared)),
+                None => read(txn, ino, inode).map(Found::Original),
+            }
+        });
+        let original = match found {
+            Ok(Found::Original(original)) => original,
+            Ok(Found::Shared((ino, mut inode))) => {
+                records += RECORDS_PER_INODE;
+                if !reply.files.is_empty() && records > IN_PLACE_RECORDS_MAX {
+                    break;
+                }
+                inode.flags |= AttrFlag::Shared as u32;
+                // The newest snapshot usually lasts longest, so paths go through it.
+                (inode.nlink, inode.parent) = (inode.nlink + 1, parent);
+                txn.put_inode(ino, &inode)?;
+                dir::add_entry(txn, parent, &mut directory, &file.name, ino, inode.kind)?;
+                reply.value = reply.value.saturating_add(file_bytes(&inode));
+                reply.files.push(outcome);
+                continue;
+            }
             Err(OpError::Refused(error)) => {
-                reply.files.push(outcome(error));
+                outcome.set_error(error);
+                reply.files.push(outcome);
                 continue;
             }
             Err(corrupt) => return Err(corrupt),
@@ -72,7 +127,8 @@ pub(crate) fn clone_files<V: View>(txn: &mut Txn<V>, op: &v1::CloneFiles) -> OpR
         let values = original.extents.iter().chain(&original.xattrs);
         bytes += values.map(|(_, value)| value.len()).sum::<usize>();
         if original.extents.len().max(original.xattrs.len()) > EXTENTS_PER_COPY {
-            reply.files.push(outcome(FsError::TooBig));
+            outcome.set_error(FsError::TooBig);
+            reply.files.push(outcome);
             continue;
         }
         last_owner = owner;
@@ -81,59 +137,103 @@ pub(crate) fn clone_files<V: View>(txn: &mut Txn<V>, op: &v1::CloneFiles) -> OpR
             with_inline = Some(ino);
         }
         dir::add_entry(txn, parent, &mut directory, &file.name, ino, kind)?;
-        if kind == FileKind::File {
-            reply.value = reply.value.saturating_add(original.inode.size);
+        reply.value = reply.value.saturating_add(file_bytes(&original.inode));
+        if kind == FileKind::Directory {
+            outcome.copy = ino.0;
         }
-        reply.files.push(outcome(FsError::None));
+        reply.files.push(outcome);
     }
     balance.settle(txn)?;
     if let Some(ino) = with_inline {
         // From feature version 15 on, only the volume has a limit.
         inline::limit_copy(txn, ino)?;
     }
+    if terms.with_directories {
+        directory.mtime = mtime;
+    }
     txn.put_inode(parent, &directory)?;
     Ok(reply)
 }
 
-fn outcome(error: FsError) -> v1::CommittedFile {
-    v1::CommittedFile {
-        error: error as i32,
-        ..v1::CommittedFile::default()
+enum Found {
+    /// An earlier snapshot has this copy of it.
+    Shared((Ino, InodeRecord)),
+    Original(Original),
+}
+
+fn file_bytes(inode: &InodeRecord) -> u64 {
+    if inode.kind == FileKind::File {
+        inode.size
+    } else {
+        0
     }
 }
 
-/// Reads at most one extent and one extended attribute more than can be copied.
-fn read<V: View>(
+/// The inode of `file`, if this command may copy it.
+fn examine<V: View>(
     txn: &mut Txn<V>,
     parent: Ino,
     file: &v1::ClonedFile,
-    unchanged_since: Option<u64>,
-) -> OpResult<Original> {
+    terms: Terms,
+) -> OpResult<InodeRecord> {
     dir::check_name(&file.name)?;
     trash::protect(txn, parent, &file.name)?;
     if txn.entry(parent, &file.name)?.is_some() {
         return Err(FsError::Exists.into());
     }
     let ino = Ino(file.source);
-    let inode = match unchanged_since {
+    let inode = match terms.unchanged_since {
         // This also makes the command wait for another session's delegation of the file.
         None => txn.inode(ino)?,
-        Some(seq) => {
-            let inode: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, ino))?;
-            let is_unchanged = |it: &InodeRecord| {
-                it.data_seq.max(it.version.0.seq).max(it.attr_version.0.seq) <= seq
-            };
-            inode.filter(is_unchanged).ok_or(FsError::Changed)?
-        }
+        Some(seq) => unchanged(txn, ino, seq)?.ok_or(FsError::Changed)?,
     };
-    match inode.nlink {
-        _ if inode.is_directory() => return Err(FsError::IsDirectory.into()),
+    // The entries of its copy would inherit a default ACL.
+    let takes_directory = terms.with_directories && !inode.has(AttrFlag::Xattr);
+    match inode.links() {
+        _ if inode.is_directory() && !takes_directory => Err(FsError::IsDirectory.into()),
         // The reaper may have removed a part of it.
-        0 => return Err(FsError::Stale.into()),
-        // Any number of its extents are dead.
-        1 if inode.erases > 0 => return Err(FsError::TooBig.into()),
-        1 => {}
-        _ => return Err(FsError::TooManyLinks.into()),
+        0 => Err(FsError::Stale.into()),
+        _ if inode.is_directory() => Ok(inode),
+        1 => Ok(inode),
+        _ => Err(FsError::TooManyLinks.into()),
+    }
+}
+
+/// An inode, unless it has changed after `seq`. It does not wait for a delegation.
+pub(super) fn unchanged<V: View>(
+    txn: &Txn<V>,
+    ino: Ino,
+    seq: u64,
+) -> Result<Option<InodeRecord>, Corruption> {
+    let inode: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, ino))?;
+    Ok(inode.filter(|it| !it.has_changed_since(seq)))
+}
+
+/// The inode of the `earlier` snapshot's entry, if `directory` can use it for the original.
+fn shareable<V: View>(
+    txn: &Txn<V>,
+    earlier: Option<NameRecord>,
+    (ino, original): (Ino, &InodeRecord),
+    directory: &InodeRecord,
+) -> Result<Option<(Ino, InodeRecord)>, Corruption> {
+    let Some(earlier) = earlier.filter(|_| directory.is_snapshot()) else {
+        return Ok(None);
+    };
+    let copy: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, earlier.ino))?;
+    let fits = |it: &InodeRecord| {
+        it.is_snapshot_of(ino, original)
+            && it.links() == 1
+            && it.nlink < LINKS_MAX
+            && it.enclosure == directory.enclosure
+    };
+    Ok(copy.filter(fits).map(|it| (earlier.ino, it)))
+}
+
+/// Reads at most one extent and one extended attribute more than can be copied.
+fn read<V: View>(txn: &Txn<V>, ino: Ino, inode: InodeRecord) -> OpResult<Original> {
+    // Any number of its extents are dead.
+    if inode.erases > 0 {
+        return Err(FsError::TooBig.into());
     }
     let scan = |tag, has_any: bool| {
         let (from, to) = keys::number_range(txn.volume, tag, ino.0);
@@ -157,6 +257,8 @@ fn write<V: View>(
 ) -> OpResult<bool> {
     let (volume, seq) = (txn.volume, txn.position.seq);
     let mut inode = InodeRecord {
+        nlink: 1,
+        next_cookie: 0,
         allocated: 0,
         ctime: txn.time,
         btime: txn.time,
@@ -175,6 +277,11 @@ fn write<V: View>(
         holder: None,
         ..original.inode.clone()
     };
+    if inode.is_directory() {
+        (inode.nlink, inode.size, inode.next_cookie) = (2, 0, dir::COOKIE_FIRST);
+    } else if inode.is_snapshot() && txn.core_level >= CORE_LEVEL_SHARED_FILES {
+        inode.set_original(Some(original.ino));
+    }
     if inode.kind == FileKind::File {
         txn.advance(&mut inode.version);
     } else if inode.kind == FileKind::Symlink {

@@ -69,12 +69,14 @@ pub(super) fn place<V: View>(
                     error: FsError::None as i32,
                     attr: Some(commit_file(txn, file, inode, extents, &mut balance)?),
                     quota_room: None,
+                    ..Default::default()
                 }
             }
             Err(OpError::Refused(error)) => v1::CommittedFile {
                 error: error as i32,
                 attr: None,
                 quota_room: None,
+                ..Default::default()
             },
             Err(corrupt @ OpError::Corrupt(_)) => return Err(corrupt),
         };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::{LINKS_MAX, NAME_BYTES_MAX};
-use heliofs_proto::v1::{self, FileKind};
+use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::trash;
 use crate::change::Corruption;
@@ -174,7 +174,10 @@ pub(crate) fn lose_name<V: View>(
     ino: Ino,
     inode: &mut InodeRecord,
 ) -> Result<bool, Corruption> {
-    inode.ctime = txn.time;
+    // The other snapshots must not see a change.
+    if !inode.has(AttrFlag::Shared) {
+        inode.ctime = txn.time;
+    }
     if inode.is_directory() || inode.nlink <= 1 {
         orphan(txn, ino, inode)?;
     } else {

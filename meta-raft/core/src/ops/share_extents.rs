@@ -6,8 +6,8 @@ use heliofs_proto::limits::{CORE_LEVEL_VIEWS, FILE_BYTES_MAX};
 use heliofs_proto::v1;
 
 use super::segments::Balance;
-use super::{commit, extents, privileges};
-use crate::limits::EXTENTS_PER_COPY;
+use super::{clone_files, commit, extents, privileges};
+use crate::limits::{CORE_LEVEL_SHARED_FILES, EXTENTS_PER_COPY};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 use crate::{inline, keys};
@@ -48,6 +48,10 @@ pub(crate) fn share<V: View>(txn: &mut Txn<V>, op: &v1::ShareExtents) -> OpResul
     extents::content_changed(txn, ino, &mut inode)?;
     privileges::drop_capability(txn, ino, &mut inode)?;
     (inode.mtime, inode.ctime) = (txn.time, txn.time);
+    if inode.is_snapshot() && txn.core_level >= CORE_LEVEL_SHARED_FILES {
+        let original = clone_files::unchanged(txn, Ino(op.original), op.unchanged_since)?;
+        inode.set_original(original.map(|_| Ino(op.original)));
+    }
     txn.put_inode(ino, &inode)?;
     Ok(v1::Reply {
         attr: Some(inode.attr(ino)),

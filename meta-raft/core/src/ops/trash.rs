@@ -28,6 +28,16 @@ pub const NAMES: &[u8] = b"names-";
 /// Nobody but root looks at what others have removed.
 const MODE: u32 = 0o700;
 
+/// `YYYY-MM-DD-HH`: what else lies in the trash is somebody's own. Order of these names is order of time.
+#[doc(hidden)]
+pub fn is_hour(name: &[u8]) -> bool {
+    name.len() == 13
+        && name.iter().enumerate().all(|(at, byte)| match at {
+            4 | 7 | 10 => *byte == b'-',
+            _ => byte.is_ascii_digit(),
+        })
+}
+
 /// Refuses (`NOT_PERMITTED`) to make, remove or rename the trash itself while the volume has one.
 pub(crate) fn protect<V: View>(txn: &mut Txn<V>, parent: Ino, name: &[u8]) -> OpResult<()> {
     if parent == Ino::ROOT && name == NAME && txn.settings()?.trash_days > 0 {

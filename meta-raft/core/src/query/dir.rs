@@ -203,7 +203,7 @@ pub fn children(
                 name: entry.name,
                 ino: entry.ino,
                 kind: entry.kind,
-                nlink: inode.nlink,
+                nlink: inode.links(),
                 size: inode.size,
                 allocated: inode.allocated,
             })

@@ -41,7 +41,8 @@ pub struct InodeRecord {
     pub parent: Ino,
     /// `AttrFlag` bits. Bits 23 to 31 count the blocks that its extended attributes are charged.
     pub flags: u32,
-    /// Cookie of the next entry (directories).
+    /// Cookie of the next entry (directories). A file in a snapshot keeps the inode number of its
+    /// original here, which the tools of every release preserve in a dump.
     pub next_cookie: u64,
     /// Erased ranges that are not worked off yet: readers of extents must look at them.
     pub erases: u32,
@@ -122,6 +123,36 @@ impl InodeRecord {
         self.quota == SNAPSHOT
     }
 
+    /// The link count that programs see.
+    pub(crate) fn links(&self) -> u32 {
+        if self.has(v1::AttrFlag::Shared) {
+            self.nlink.min(1)
+        } else {
+            self.nlink
+        }
+    }
+
+    /// Whether its content or its attributes have changed after `seq`.
+    pub(crate) fn has_changed_since(&self, seq: u64) -> bool {
+        let last = self.version.0.seq.max(self.attr_version.0.seq);
+        self.data_seq.max(last) > seq
+    }
+
+    /// Says that this file of a snapshot equals `original` as that is at this file's `data_seq`.
+    pub(crate) fn set_original(&mut self, original: Option<Ino>) {
+        self.next_cookie = original.map_or(0, |it| it.0);
+    }
+
+    /// Whether it is a file of a snapshot that still equals `original`, whose number is `ino`.
+    pub(crate) fn is_snapshot_of(&self, ino: Ino, original: &Self) -> bool {
+        let shown = |it: &Self| (it.kind, it.mode, it.uid, it.gid, it.size, it.mtime);
+        self.is_snapshot()
+            && !self.is_directory()
+            && self.next_cookie == ino.0
+            && !original.has_changed_since(self.data_seq)
+            && shown(self) == shown(original)
+    }
+
     /// The enclosure that names of this inode, `ino`, lie in; 0: none. An enclosure's own name lies outside.
     pub fn named_within(&self, ino: Ino) -> Ino {
         match self.enclosure == ino {
@@ -149,7 +180,7 @@ impl InodeRecord {
             ino: ino.0,
             kind: self.kind as i32,
             mode: self.mode,
-            nlink: self.nlink,
+            nlink: self.links(),
             uid: self.uid,
             gid: self.gid,
             size: self.size,
@@ -163,7 +194,10 @@ impl InodeRecord {
             parent: self.parent.0,
             held: self.holder.is_some(),
             flags: match self.is_snapshot() {
-                true => self.attr_flags() | v1::AttrFlag::Snapshot as u32,
+                true => {
+                    self.attr_flags() & !(v1::AttrFlag::Shared as u32)
+                        | v1::AttrFlag::Snapshot as u32
+                }
                 false => self.attr_flags(),
             },
         }

@@ -52,6 +52,7 @@ fn clone(parent: u64, sources: &[u64]) -> Op {
         parent,
         files: sources.iter().map(file).collect(),
         unchanged_since: None,
+        ..Default::default()
     })
 }
 

@@ -5,6 +5,8 @@ use meta_core::query;
 
 use super::*;
 
+mod sharing;
+
 /// A volume with one session, which may make snapshots.
 struct Site {
     volume: Volume,
@@ -46,6 +48,7 @@ fn share(ino: u64, segment: u64) -> Op {
         ino,
         extents: vec![extent(0, segment)],
         size_min: 50,
+        ..v1::ShareExtents::default()
     })
 }
 
@@ -216,6 +219,7 @@ fn only_files_that_are_as_the_view_has_them_are_cloned_in_bulk() {
         parent: ino(&made),
         files: files.into_iter().zip(names).map(file).collect(),
         unchanged_since: Some(made.position.unwrap().seq),
+        ..v1::CloneFiles::default()
     });
     let outcomes = site.run(clone).unwrap().files;
     let copied = outcomes.iter().map(|it| it.error() == FsError::None);

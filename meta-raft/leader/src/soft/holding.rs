@@ -30,7 +30,8 @@ impl Soft {
             }
             _ => known.facts.takes_leases,
         };
-        let is_stopped = self.stops > 0 || self.claims.is_flushed(session);
+        let is_paused = known.facts.takes_leases && self.views.is_paused();
+        let is_stopped = self.stops > 0 || is_paused || self.claims.is_flushed(session);
         takes && self.has_holders() && !self.full && !is_stopped && !is_wanted(ALL_HOLDS)
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Session {
     pub(super) silent_before: Duration,
     pub(super) stream: Option<(StreamId, Outbox)>,
     /// It has attached in this term: it is known whether it may hold anything, or hold anything back.
-    met: bool,
+    pub(super) met: bool,
     /// When its stream ended.
     pub(super) left: Option<Instant>,
     /// A SessionEnd is proposed, or is about to be.

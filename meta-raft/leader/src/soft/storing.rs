@@ -1,11 +1,11 @@
 //! What mounts hold back: they have answered programs, and the cluster does not know of it yet. It is asked for before the volume
 //! changes hands, and before it is copied.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::Instant;
 
 use heliofs_proto::ids::ALL_HOLDS;
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, Grant};
 
 use super::{Session, Soft};
 use crate::grants::requests::Request;
@@ -90,6 +90,48 @@ impl Soft {
         unstored
             .sort_by(|(_, a), (_, b)| (&a.host, &a.mount_point).cmp(&(&b.host, &b.mount_point)));
         unstored
+    }
+
+    /// Pauses staging until the view of `keeper` is pinned. Returns whether the pause is new, or
+    /// `None` if the session does not have that file open.
+    #[doc(hidden)]
+    pub fn pause_staging(&mut self, session: u64, keeper: u64) -> Option<bool> {
+        let is_open = self.opens.is_open(session, keeper);
+        is_open.then(|| self.views.pause(session, keeper))
+    }
+
+    /// Like [`Soft::unstored_among`] during the pause of `keeper`. A mount that may stage counts
+    /// until it has also returned its delegations, and no other mount counts.
+    pub(crate) fn staging_among(
+        &mut self,
+        (keeper, call): (u64, u64),
+        wanted: impl Fn(u64) -> bool,
+        now: Instant,
+    ) -> Vec<(u64, v1::Unstored)> {
+        // Nothing is known about a session that has not come to this leader yet.
+        let may_stage = |it: &Session| it.facts.takes_leases || !it.met;
+        let sessions = self.sessions.iter();
+        let staging = sessions.filter(|(id, it)| may_stage(it) && wanted(**id));
+        let staging: BTreeSet<u64> = staging.map(|(id, _)| *id).collect();
+        let mut left = self.unstored_among(call, |it| staging.contains(&it), now);
+        for session in staging {
+            if self.views.begin_recall(keeper, session) {
+                let (ino, number) = (ALL_HOLDS, self.begin_call(0));
+                drop(self.ask(Grant {
+                    ino,
+                    session,
+                    number,
+                }));
+            }
+            if self.grants.debts.requests.owes_delegation(session)
+                && !left.iter().any(|it| it.0 == session)
+                && let Some(known) = self.sessions.get(session)
+            {
+                let why = "it has not returned its delegations".to_owned();
+                left.push((session, known.unstored(0, why)));
+            }
+        }
+        left
     }
 
     /// The sessions that hold nothing back outside the delegations that the records show.

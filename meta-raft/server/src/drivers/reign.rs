@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::{beats, clock, copies, kept, pins, trash, trash_names};
+use super::{beats, clock, copies, interrupted, kept, pins, trash, trash_names};
 use crate::sessions::Context;
 
 /// Follows the leadership until `stop`.
@@ -18,6 +18,7 @@ pub(crate) fn drivers(ctx: &Context) -> Vec<BoxFuture<'static, ()>> {
         Box::pin(clock::record(ctx.clone())),
         Box::pin(trash::run(ctx.clone())),
         Box::pin(trash_names::run(ctx.clone())),
+        Box::pin(interrupted::run(ctx.clone())),
         Box::pin(copies::run(ctx.clone())),
         Box::pin(kept::run(ctx.clone())),
         Box::pin(pins::run(ctx.clone())),

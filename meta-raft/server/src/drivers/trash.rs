@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::v1::{self, FsError, command::Op};
-use meta_core::{Corruption, query, trash};
+use meta_core::trash::{self, is_hour};
+use meta_core::{Corruption, query};
 use meta_leader::Node;
 
 use super::{Step, known, rest};
@@ -115,15 +116,6 @@ fn plan(trash: Ino, names: &[Bytes], expiry: UnixNanos, now: UnixNanos) -> Vec<(
         changes.push((name, Op::Rename(rename)));
     }
     changes
-}
-
-/// `YYYY-MM-DD-HH`: what else lies in the trash is somebody's own. Order of these names is order of time.
-fn is_hour(name: &[u8]) -> bool {
-    name.len() == 13
-        && name.iter().enumerate().all(|(at, byte)| match at {
-            4 | 7 | 10 => *byte == b'-',
-            _ => byte.is_ascii_digit(),
-        })
 }
 
 #[cfg(test)]

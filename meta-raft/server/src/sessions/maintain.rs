@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
 use heliofs_proto::inline::FILES_PER_QUERY;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer, response::Body};
+use meta_core::Corruption;
 use meta_core::query::{self, Claim, PAGE_MAX};
 use meta_core::records::SegmentRecord;
-use meta_core::{Corruption, View};
 pub use meta_leader::chores::CompactionLease;
 use meta_leader::{Failed, gather};
 
@@ -46,19 +46,7 @@ pub(super) async fn serve(
     }
     let (state, id) = (&ctx.state, volume.id);
     let answer = match ask {
-        Ask::ListSegments(ask) => {
-            let max = (ask.segments_max as usize).min(PAGE_MAX);
-            let after = SegmentId(ask.after);
-            let found = state.snapshot_view(|view| query::segments(view, id, after, max))?;
-            let with_dirty = |(segment, record)| v1::Segment {
-                dirty: state.is_dirty(id, segment),
-                ..as_segment((segment, record))
-            };
-            Answer::Segments(v1::SegmentPage {
-                end: found.len() < max,
-                segments: found.into_iter().map(with_dirty).collect(),
-            })
-        }
+        Ask::ListSegments(ask) => Answer::Segments(list_segments(state, id, &ask)?),
         Ask::CheckSegments(ask) => {
             if ask.ids.len() > PAGE_MAX {
                 return Ok(refusal(FsError::Invalid));
@@ -183,7 +171,16 @@ pub(super) async fn serve(
             Ok(answer) => answer,
             Err(error) => return Ok(refusal(error)),
         },
-        Ask::StoreAll(ask) => {
+        Ask::StoreAll(mut ask) => {
+            if ask.keeper != 0 {
+                let Some(is_new) = volume.soft().pause_staging(session, ask.keeper) else {
+                    return Ok(refusal(FsError::Changed));
+                };
+                // What an earlier leader has found was true only during its own pause.
+                if is_new {
+                    (ask.call, ask.sessions) = (0, Vec::new());
+                }
+            }
             let wait = Duration::from_millis(ask.wait_ms.into()).min(STORE_WAIT_MAX);
             let until = Instant::now() + wait;
             Answer::Stored(gather::store_for_copy(volume, &ask, until).await?)
@@ -191,6 +188,35 @@ pub(super) async fn serve(
     };
     let answer = Some(answer);
     Ok(carrying(Body::Maintained(v1::Maintained { answer })))
+}
+
+fn list_segments(
+    state: &State,
+    volume: VolumeId,
+    ask: &v1::ListSegments,
+) -> Result<v1::SegmentPage, Corruption> {
+    let (after, max) = (
+        SegmentId(ask.after),
+        (ask.segments_max as usize).min(PAGE_MAX),
+    );
+    let mut page = v1::SegmentPage::default();
+    let found = if let Some(survey) = &ask.surveyed {
+        state.surveyed(volume, survey, ask.live_percent_max);
+        Vec::new()
+    } else if ask.live_percent_max == 0 {
+        state.snapshot_view(|view| query::segments(view, volume, after, max))?
+    } else {
+        let found = state.segments_to_examine(volume, (after, max), ask.live_percent_max)?;
+        (page.seq, page.only_changed) = (found.seq, found.only_changed);
+        found.segments
+    };
+    let with_dirty = |(segment, record)| v1::Segment {
+        dirty: state.is_dirty(volume, segment),
+        ..as_segment((segment, record))
+    };
+    page.end = found.len() < max;
+    page.segments = found.into_iter().map(with_dirty).collect();
+    Ok(page)
 }
 
 /// Whether a reader may be shown records that refer to a segment to which those of now don't.
@@ -232,9 +258,7 @@ async fn take_sparse(
     // Compaction reads from the bucket.
     except.extend(ctx.state.dirty_segments(volume.id, usize::MAX));
     let id = volume.id;
-    let read = move |state: State| {
-        state.snapshot_view(|view| sparse(view, id, after, max, ask.live_percent_max, &except))
-    };
+    let read = move |state: State| sparse(&state, id, after, max, ask.live_percent_max, &except);
     let (sparse, next) = search(ctx, read).await??;
     volume.soft().compaction.go_on(session, next);
     Ok(sparse)
@@ -242,7 +266,7 @@ async fn take_sparse(
 
 /// The sparsest of the segments behind `after`, and where to go on: at the front when all were seen.
 fn sparse(
-    view: &impl View,
+    state: &State,
     volume: VolumeId,
     mut after: SegmentId,
     max: usize,
@@ -254,11 +278,12 @@ fn sparse(
         ..v1::SparseSegments::default()
     };
     // The fullest is last: it is the first to go when there are too many.
-    let mut kept = BTreeMap::new();
+    let (mut kept, mut only_changed) = (BTreeMap::new(), false);
     for _ in 0..SEGMENTS_EXAMINED_MAX / PAGE_MAX {
-        let page = query::segments(view, volume, after, PAGE_MAX)?;
-        let whole = page.len() == PAGE_MAX;
-        for (id, record) in page {
+        let page = state.segments_to_examine(volume, (after, PAGE_MAX), live_percent_max)?;
+        let whole = page.segments.len() == PAGE_MAX;
+        only_changed |= page.only_changed;
+        for (id, record) in page.segments {
             after = id;
             sparse.live_bytes = sparse.live_bytes.saturating_add(record.live_bytes);
             let live = u128::from(record.live_bytes) * 100;
@@ -282,6 +307,10 @@ fn sparse(
             after = SegmentId(0);
             break;
         }
+    }
+    if only_changed {
+        // The segments that were left out are live too.
+        sparse.live_bytes = query::counters(&state.view(), volume)?.used_bytes;
     }
     sparse.more = after != SegmentId(0);
     sparse.segments = kept.into_values().collect();

@@ -30,9 +30,9 @@ use self::Halt::{Failed, Refused};
 use super::local::{self, KeyRange, Place};
 use super::objects::{VOLUME, same_way, store_followed};
 use super::seal::Seal;
-use super::segment_index;
 use super::state::{Generation, Known, Memory, State};
 use super::view::LiveView;
+use super::{outcomes, segment_index};
 use crate::levels;
 use crate::observer::AppliedItem;
 use crate::raft::types::{Entry, StoredMembership};
@@ -459,6 +459,11 @@ impl<'e> Group<'_, 'e> {
             .absorb(applied.position, applied.time, &applied.changes, |bucket| {
                 sums[usize::from(bucket)] = true;
             });
+        known.changed.note(applied.position.seq, &applied.changes);
+        if let Some(outcome) = outcomes::of(&command, applied.position, &applied.reply) {
+            let key = local::outcome(index, volume, outcome.seq);
+            self.put_local(&key, &outcome.encode_to_vec());
+        }
         self.overlay.absorb(&applied.changes);
         self.note_commit(volume, applied.position, applied.time);
         for segment in restoration.iter().flat_map(|op| &op.segments) {
@@ -838,6 +843,7 @@ impl<'e> Group<'_, 'e> {
         }
         let applied = wire::log_id_to_wire(last.log_id).encode_to_vec();
         self.batch.put_cf(local, local::INDEXED, &applied);
+        self.batch.put_cf(local, local::OUTCOMES_TO, &applied);
         self.batch.put_cf(local, local::APPLIED, applied);
         self.generation
             .write(self.batch)

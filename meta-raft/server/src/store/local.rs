@@ -31,6 +31,9 @@
 //! | `E` volume, segment, ino, offset | nothing: this extent refers to the segment |
 //! | `e` volume | the key of the next extent to add to `E`; empty: all are there; no record: the build has not begun |
 //! | `segment-index` | RaftLogId: the last entry applied by a build that maintains `E` |
+//! | `J` log index (u64), volume, seq | CommandOutcome: that command did not take effect, or only in part |
+//! | `outcomes` | RaftLogId: the last entry applied by a build that maintains `J` |
+//! | `outcomes-from` | the first log index from which `J` is complete, u64; nothing: 0 |
 //! | `T` volume | log index (u64) of the last entry that took a demotion back; from feature version 15 on |
 //! | `Q` volume | epoch (u32) and seq (u64) up to which the recorded silence of sessions is discarded; from feature version 15 on |
 //! | `W` volume | length of the deletion queue, u64 |
@@ -56,6 +59,12 @@ pub(super) const CLOCK: &[u8] = b"retention-clock";
 /// The last entry whose changes are in the segment index.
 pub(super) const INDEXED: &[u8] = b"segment-index";
 
+/// The last entry whose outcomes are recorded.
+pub(super) const OUTCOMES_TO: &[u8] = b"outcomes";
+/// The first such entry.
+pub(super) const OUTCOMES_FROM: &[u8] = b"outcomes-from";
+
+const OUTCOME: u8 = b'J';
 const AWAY: u8 = b'A';
 const OBJECT: u8 = b'X';
 const VOLUME: u8 = b'V';
@@ -416,6 +425,23 @@ pub fn waiting(volume: VolumeId) -> Vec<u8> {
 /// Where in the log a command is.
 pub fn place(volume: VolumeId, seq: u64) -> Vec<u8> {
     key(PLACE, volume, &[&seq.to_be_bytes()])
+}
+
+/// The outcome of a command in the log entry `index`.
+pub(super) fn outcome(index: u64, volume: VolumeId, seq: u64) -> Vec<u8> {
+    let (index, volume) = (index.to_be_bytes(), volume.0.to_be_bytes());
+    [&[OUTCOME][..], &index, &volume, &seq.to_be_bytes()].concat()
+}
+
+/// The volume in the key of an outcome.
+pub(super) fn volume_of_outcome(key: &[u8]) -> Option<VolumeId> {
+    Some(VolumeId(u32::from_be_bytes(*key.get(9..)?.first_chunk()?)))
+}
+
+/// The outcomes of a range of log entries.
+pub(super) fn outcomes(entries: std::ops::Range<u64>) -> KeyRange {
+    let first = |index| outcome(index, VolumeId(0), 0);
+    (first(entries.start), first(entries.end))
 }
 
 /// Everything of one kind of one volume.

@@ -224,6 +224,7 @@ pub(super) struct Known {
     pub loaded: u64,
     /// Positions that are pinned on this node; `false`: something of it was removed before it was copied.
     pub watched: BTreeMap<Position, bool>,
+    pub changed: super::changed::Changed,
 }
 
 /// A copy that is being loaded beside what is served.
@@ -661,7 +662,7 @@ impl State {
         Ok(Some(u64::from_be_bytes(index)))
     }
 
-    /// Forgets places of entries up to `index`, which are purged.
+    /// Forgets the places and outcomes of entries up to `index`, which are purged.
     pub fn forget_places(&self, index: u64) -> std::io::Result<()> {
         let generation = self.generation();
         let volumes: Vec<VolumeId> = self.memory().volumes.keys().copied().collect();
@@ -675,6 +676,7 @@ impl State {
                 batch.delete_cf(generation.local(), key);
             }
         }
+        super::outcomes::forget(&generation, &mut batch, index).map_err(std::io::Error::other)?;
         generation.write(batch).map_err(io_error)
     }
 
@@ -876,6 +878,7 @@ fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
     }
     halves::empty_unused(generation, &volumes)?;
     super::segment_index::discard_if_stale(generation)?;
+    super::outcomes::skip_unrecorded(generation, applied.map_or(0, |it| it.index + 1))?;
     // Release 0.4.0 recorded a clock for each backup.
     let of_backups = volumes.values().filter_map(|known| known.backup.clock);
     let clock = generation.local_message(local::CLOCK, "the retention clock")?;
@@ -965,5 +968,6 @@ fn load_volume(
         incoming,
         loaded: 0,
         watched: BTreeMap::new(),
+        changed: Default::default(),
     })
 }

@@ -24,11 +24,14 @@ const PART_BYTES: usize = 4 << 20;
 /// A checkpoint is due once the log since the last one is larger than it, so checkpoints cost a
 /// constant share of the work. These minimums keep small volumes from taking them all the time.
 const LOG_BYTES_MIN: u64 = 16 << 20;
-const OPERATIONS_MIN: u64 = 1_000_000;
+const CHANGED_RECORDS_MIN: u64 = 250_000;
 
-/// A log that compresses unusually well is limited by its operations: one for each of this many
-/// bytes of the checkpoint, which is about one for each file.
-const BYTES_PER_OPERATION: u64 = 32;
+/// A short command can change a thousand records, so the log is also limited by those: one for each
+/// of this many bytes of the checkpoint. Replaying them then takes about as long as loading it.
+const BYTES_PER_CHANGE: u64 = 32;
+
+/// About what a checkpoint needs for an inode or a segment.
+const BYTES_PER_ITEM: u64 = 32;
 
 /// How often the writer looks whether the proxies have uploaded a checkpoint's objects.
 const DIRTY_LOOK: Duration = Duration::from_millis(250);
@@ -44,12 +47,19 @@ pub(super) fn is_due(writer: &Writer<'_>, retention: i64) -> bool {
         return true;
     };
     let (bytes, log_bytes) = index.growth(newest.position);
-    let operations = writer.operations.load(Ordering::Relaxed);
+    let changed = writer
+        .term
+        .source
+        .node()
+        .state
+        .changed_records(writer.job.volume);
+    let changed = changed.saturating_sub(writer.changed_records.load(Ordering::Relaxed));
+    let has_commands = writer.commands.load(Ordering::Relaxed) > 0;
     // Files expire only up to a checkpoint, so the bucket holds at most one and a half periods.
-    let is_old = operations > 0 && (now() - newest.time).abs() > retention / 2;
+    let is_old = has_commands && (now() - newest.time).abs() > retention / 2;
     is_old
         || log_bytes > bytes.max(LOG_BYTES_MIN)
-        || operations > (bytes / BYTES_PER_OPERATION).max(OPERATIONS_MIN)
+        || changed > (bytes / BYTES_PER_CHANGE).max(CHANGED_RECORDS_MIN)
 }
 
 /// Takes a checkpoint. It exists once its manifest does.
@@ -73,9 +83,10 @@ async fn store(writer: &Writer<'_>) -> Result {
     let turn = writer
         .term
         .checkpoints
-        .take(items.saturating_mul(BYTES_PER_OPERATION))
+        .take(items.saturating_mul(BYTES_PER_ITEM))
         .await?;
-    let operations = writer.operations.load(Ordering::Relaxed);
+    let commands = writer.commands.load(Ordering::Relaxed);
+    let changed = source.node().state.changed_records(volume);
     let (state, key) = (source.node().state.clone(), writer.key.clone());
     let (sender, mut receiver) = mpsc::channel(1);
     let read = tokio::task::spawn_blocking(move || read(&state, volume, key.as_deref(), &sender));
@@ -107,7 +118,8 @@ async fn store(writer: &Writer<'_>) -> Result {
     writer
         .write(Name::Checkpoint(at), &BackupManifest { parts, end })
         .await?;
-    writer.operations.fetch_sub(operations, Ordering::Relaxed);
+    writer.commands.fetch_sub(commands, Ordering::Relaxed);
+    writer.changed_records.store(changed, Ordering::Relaxed);
     writer.is_damaged.store(false, Ordering::Relaxed);
     let position = at.position;
     tracing::debug!(volume = writer.job.name, %position, parts, "stored a checkpoint");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use heliofs_proto::v1::{self, BackupLog, BackupPieces, command::Op};
+use heliofs_proto::v1::{BackupLog, BackupPieces, command::Op};
 use meta_leader::clock::now;
 use meta_server::backup::{Batch, Cursor};
 use tokio::time::Instant;
@@ -94,7 +94,9 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
 async fn upload(writer: &Writer<'_>, name: Name, batch: Batch) -> Result {
     let commands = || batch.entries.iter().flat_map(|entry| &entry.command);
     let sessions: BTreeSet<u64> = commands().map(|command| command.session).collect();
-    let operations = commands().map(operations).sum();
+    // The backup's own commands do not count. Otherwise each checkpoint would lead to the next.
+    let changes = commands().filter(|it| !matches!(it.op, Some(Op::Retain(_))));
+    let count = changes.count() as u64;
     let (source, volume) = (&writer.term.source, writer.job.volume);
     let log = BackupLog {
         sessions: (sessions
@@ -108,18 +110,6 @@ async fn upload(writer: &Writer<'_>, name: Name, batch: Batch) -> Result {
     let piece = tokio::task::spawn_blocking(move || encode_piece(&log, key.as_deref()));
     let pieces = vec![piece.await??];
     writer.write(name, &BackupPieces { pieces }).await?;
-    writer.operations.fetch_add(operations, Ordering::Relaxed);
+    writer.commands.fetch_add(count, Ordering::Relaxed);
     Ok(())
-}
-
-/// The backup's own commands do not count. Otherwise each checkpoint would lead to the next.
-fn operations(command: &v1::Command) -> u64 {
-    match &command.op {
-        Some(Op::Retain(_)) => 0,
-        Some(Op::Batch(batch)) => batch.changes.len() as u64,
-        Some(Op::CloneFiles(op)) => op.files.len() as u64,
-        Some(Op::ReapMany(op)) => op.inos.len() as u64,
-        Some(Op::Commit(commit)) => commit.files.len() as u64,
-        _ => 1,
-    }
 }

@@ -123,8 +123,10 @@ pub(super) struct Writer<'a> {
     pub(super) horizon: Mutex<Point>,
     /// The marks of histories that a forced promotion has left. The volume never had them.
     pub(super) abandoned_marks: Mutex<Vec<v1::Moment>>,
-    /// Operations since the last checkpoint began. They decide how long a replay takes.
-    pub(super) operations: AtomicU64,
+    /// Commands since the last checkpoint began.
+    pub(super) commands: AtomicU64,
+    /// The node's count of changed records at that time. Their number decides how long a replay takes.
+    pub(super) changed_records: AtomicU64,
     /// A file is damaged, so later moments need a new base.
     pub(super) is_damaged: AtomicBool,
     /// Wakes the task that takes checkpoints.
@@ -168,7 +170,8 @@ impl<'a> Writer<'a> {
             shipped: Mutex::default(),
             horizon: Mutex::default(),
             abandoned_marks: Mutex::default(),
-            operations: AtomicU64::new(0),
+            commands: AtomicU64::new(0),
+            changed_records: AtomicU64::new(term.source.node().state.changed_records(job.volume)),
             is_damaged: AtomicBool::new(false),
             needs_upkeep: Notify::new(),
             catalog: tokio::sync::Mutex::new(catalog::Written::after(version)),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::names::CLONE_PREFIX;
+use heliofs_proto::names::{CLONE_PREFIX, KEPT_CLONE_PREFIX};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, FsError};
 use heliofs_sdk::internal::{VolumePath, units};
@@ -30,16 +30,26 @@ const REMOVAL_POLL: Duration = Duration::from_secs(2);
 pub(crate) enum Kind<'a> {
     /// Somebody's own from then on.
     Clone,
-    /// A snapshot; `source` is told by it.
+    /// A snapshot.
     Snapshot {
-        /// The path inside the volume.
-        source: String,
+        /// What it says about itself.
+        marks: &'a layout::Marks,
+        /// The top directory of the previous snapshot of the same source, or 0.
+        base: u64,
     },
     /// The originals are in an earlier state of the volume, whose objects cannot be shared.
     Restore(&'a Copier),
 }
 
 impl Kind<'_> {
+    /// The directory whose unchanged files the copy shares, or 0.
+    pub(super) fn base(&self) -> u64 {
+        match self {
+            Self::Snapshot { base, .. } => *base,
+            Self::Clone | Self::Restore(_) => 0,
+        }
+    }
+
     /// A snapshot or a restore of the root holds neither the snapshots nor the trash.
     pub(super) fn leaves_out(&self, parent: u64, name: &[u8]) -> bool {
         !matches!(self, Self::Clone)
@@ -51,7 +61,8 @@ impl Kind<'_> {
 /// What is copied.
 #[derive(Clone, Copy)]
 enum Original<'a> {
-    Path(&'a VolumePath),
+    /// With the inode that it named when the copy began.
+    Path(&'a VolumePath, u64),
     Inode(u64),
 }
 
@@ -80,12 +91,12 @@ impl<'a> Cloner<'a> {
     /// Copies what is at `from` as `to`. Both are paths inside the volume.
     pub(crate) async fn run(&self, from: &VolumePath, to: &VolumePath) -> Result<Cloned> {
         let (session, bar) = (self.target.session, self.stage());
+        let mut top = 0;
         // What was closed anywhere is whole in the copy.
         if !matches!(self.target.kind, Kind::Restore(_)) {
             unstored::store_below(session, from, |what| bar.waiting(&what)).await?;
-            if paths::find(session, from).await?.is_none() {
-                return Err(Error::no_file(from));
-            }
+            let found = paths::find(session, from).await?;
+            top = found.ok_or_else(|| Error::no_file(from))?.ino;
         }
         let Some((parent, name)) = to.split_last() else {
             return Err(Error::usage("the root of the volume cannot be the target"));
@@ -101,7 +112,7 @@ impl<'a> Cloner<'a> {
         if paths::find(session, to).await?.is_some() {
             return Err(exists());
         }
-        let copied = self.copy(Original::Path(from), parent.ino, &name, bar);
+        let copied = self.copy(Original::Path(from, top), parent.ino, &name, bar);
         copied.await?.ok_or_else(exists)
     }
 
@@ -164,15 +175,18 @@ impl<'a> Cloner<'a> {
         for attempt in 0..ATTEMPTS {
             let source = match self.target.kind {
                 Kind::Restore(copier) => Source::live(&copier.source),
-                _ => match Source::pinned(session, version).await {
-                    Err(ClientError::Verdict(FsError::Changed)) => continue,
-                    pinned => pinned?,
-                },
+                _ => {
+                    let (Original::Path(_, top) | Original::Inode(top)) = original;
+                    match Source::pinned(session, version, top, |what| bar.waiting(&what)).await? {
+                        Some(pinned) => pinned,
+                        None => continue,
+                    }
+                }
             };
             let tree = TreeCopy::new(&source, &self.target, version, &*bar);
             let published = async {
                 let top = self.top(&source, original).await?;
-                Box::pin(self.publish(&tree, &top, parent, name)).await
+                Box::pin(self.publish(&tree, &top, (parent, name), source.keeper())).await
             };
             let published = published.await;
             let (cloned, is_live, is_lost) = (tree.outcome(), tree.is_live(), source.is_lost());
@@ -231,7 +245,7 @@ impl<'a> Cloner<'a> {
                     Vec::new(),
                 )
             }
-            Original::Path(path) => {
+            Original::Path(path, _) => {
                 let (walked, depth) = (source.walk(path).await?, path.depth());
                 let attr = *walked.get(depth).ok_or_else(|| Error::no_file(path))?;
                 // The root protects a snapshot as it protects the source.
@@ -254,18 +268,23 @@ impl<'a> Cloner<'a> {
         &self,
         tree: &TreeCopy<'_>,
         top: &Top,
-        parent: u64,
-        name: &Bytes,
+        (parent, name): (u64, &Bytes),
+        keeper: Option<u64>,
     ) -> Result<bool> {
-        let hidden = Bytes::from(format!("{CLONE_PREFIX}{}", units::random_hex()));
+        let hidden = Bytes::from(match keeper {
+            Some(keeper) => format!("{KEPT_CLONE_PREFIX}{keeper}"),
+            None => format!("{CLONE_PREFIX}{}", units::random_hex()),
+        });
         let outcome = async {
             let copied = tree.run(top, parent, &hidden);
             let directory = match self.target.kind {
                 Kind::Restore(copier) => until_cancelled(&copier.cancel, copied).await?,
                 _ => copied.await?,
             };
-            if let (Some(top), Kind::Snapshot { source }) = (directory, &self.target.kind) {
-                self.target.change(layout::mark(top, source)).await?;
+            if let (Some(top), Kind::Snapshot { marks, .. }) = (directory, &self.target.kind) {
+                for mark in marks.ops(top) {
+                    self.target.change(mark).await?;
+                }
             }
             let rename = Op::Rename(v1::Rename {
                 parent,

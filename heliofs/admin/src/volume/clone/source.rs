@@ -13,6 +13,8 @@ use heliofs_proto::v1::{self, Attr, FsError};
 use heliofs_sdk::internal::VolumePath;
 use meta_client::{ClientError, Session};
 
+use crate::volume::unstored;
+
 /// Entries and extents in one response.
 const ENTRIES: u32 = 1024;
 const EXTENTS: u32 = 4096;
@@ -46,7 +48,7 @@ macro_rules! read {
     };
 }
 
-fn unexpected() -> ClientError {
+pub(super) fn unexpected() -> ClientError {
     ClientError::Invalid("the cluster sent an unexpected response".to_owned())
 }
 
@@ -60,10 +62,16 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The volume as it is now, if its `feature_version` and the session's token allow that.
-    pub(super) async fn pinned(session: &'a Session, feature_version: u32) -> Result<Self> {
+    /// The volume as it is now, if its `feature_version` and the session's token allow that. `top`
+    /// is the inode that will be copied. Returns `None` if the leader has changed meanwhile.
+    pub(super) async fn pinned(
+        session: &'a Session,
+        feature_version: u32,
+        top: u64,
+        say: impl Fn(String),
+    ) -> heliofs_sdk::Result<Option<Self>> {
         if feature_version < CORE_LEVEL_VIEWS || session.welcome().directory != 0 {
-            return Ok(Self::live(session));
+            return Ok(Some(Self::live(session)));
         }
         let caller = v1::Caller {
             pid: std::process::id(),
@@ -83,12 +91,23 @@ impl<'a> Source<'a> {
         // From here on, an error closes the keeper.
         let mut source = Self::live(session);
         let view = source.view.insert(View { keeper, seq: 0 });
-        let pin = Ask::PinView(v1::PinView { ino: keeper });
-        let Answer::Pinned(position) = session.maintain(pin).await? else {
-            return Err(unexpected());
-        };
-        view.seq = position.seq;
-        Ok(source)
+        unstored::pause_staging(session, (top, keeper), say).await?;
+        let pin = Ask::PinView(v1::PinView {
+            ino: keeper,
+            ends_pause: true,
+        });
+        match session.maintain(pin).await {
+            Ok(Answer::Pinned(position)) => view.seq = position.seq,
+            Ok(_) => return Err(unexpected().into()),
+            Err(ClientError::Verdict(FsError::Changed)) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(Some(source))
+    }
+
+    /// The file that keeps the view's segments, for as long as this copy runs.
+    pub(super) fn keeper(&self) -> Option<u64> {
+        self.view.map(|view| view.keeper)
     }
 
     /// The position of the view.

@@ -104,8 +104,8 @@ impl Target<'_> {
     }
 
     /// Removes the ACLs, group and setgid bit that a new inode inherited from its directory. They
-    /// would give the source's group permissions to other people. Only the top of a copy inherits
-    /// anything, because directories get their attributes last.
+    /// would give the source's group permissions to other people. Below the top of a copy, only
+    /// the group and that bit can be inherited, because directories get their ACLs last.
     async fn disinherit(&self, source: &Attr, made: &Attr) -> Result<()> {
         if made.flags & AttrFlag::Acl as u32 != 0 {
             for name in [ACCESS_ACL, DEFAULT_ACL] {

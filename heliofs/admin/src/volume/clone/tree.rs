@@ -14,13 +14,15 @@ use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, FileKind, FsError};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::ClientError;
-use meta_core::limits::{CORE_LEVEL_SMALL_DATA, EXTENTS_PER_COPY, INODES_PER_COMMAND};
+use meta_core::limits::{
+    CORE_LEVEL_SHARED_FILES, CORE_LEVEL_SMALL_DATA, EXTENTS_PER_COPY, INODES_PER_COMMAND,
+};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::Cloned;
 use super::cloner::Kind;
-use super::source::Source;
+use super::source::{Source, unexpected};
 use super::target::Target;
 use super::walk::{Job, Outcome, Pair, Walk};
 use crate::progress::Stage;
@@ -50,6 +52,8 @@ pub(super) struct TreeCopy<'a> {
     target: &'a Target<'a>,
     /// Whether the cluster can copy many files with one command.
     in_bulk: bool,
+    /// Whether that command takes directories too.
+    with_directories: bool,
     /// The copies of files with several names, and how many of those names are still to come.
     linked: Mutex<HashMap<u64, (u64, u32)>>,
     /// The names of one file are copied one at a time, because the second must find the copy of the
@@ -76,6 +80,15 @@ enum Copied {
     Gone,
 }
 
+/// What remains to do after a bulk copy.
+#[derive(Default)]
+struct Remains {
+    /// The directories that it has made, which are empty.
+    directories: Vec<Pair>,
+    /// The entries that must be copied one by one, each with its [`Pair::base`].
+    singly: Vec<(v1::DirEntry, u64)>,
+}
+
 impl<'a> TreeCopy<'a> {
     pub(super) fn new(
         source: &'a Source<'a>,
@@ -93,6 +106,7 @@ impl<'a> TreeCopy<'a> {
             source,
             target,
             in_bulk: feature_version >= CORE_LEVEL_SMALL_DATA && !is_restore,
+            with_directories: feature_version >= CORE_LEVEL_SHARED_FILES && source.seq().is_some(),
             linked: Mutex::default(),
             linking: (0..at_once)
                 .map(|_| tokio::sync::Mutex::default())
@@ -122,7 +136,10 @@ impl<'a> TreeCopy<'a> {
     /// Copies `top` and all below it as `name` of `parent`. Returns the copy if it is a directory.
     pub(super) async fn run(&self, top: &Top, parent: u64, name: &Bytes) -> Result<Option<u64>> {
         let pair = match self.entry(&top.attr, parent, name).await? {
-            Copied::Directory(pair) => *pair,
+            Copied::Directory(pair) => Pair {
+                base: self.target.kind.base(),
+                ..*pair
+            },
             Copied::Whole => return Ok(None),
             Copied::Gone => return Err(source_removed()),
         };
@@ -169,6 +186,7 @@ impl<'a> TreeCopy<'a> {
     async fn job(&self, job: Job, hidden: u64) -> Result<Outcome> {
         match job {
             Job::Fill { pair, after } => self.fill(&pair, after, hidden).await,
+            Job::Finish { pair, parent } if pair.is_dressed => Ok(Outcome::of(parent)),
             Job::Finish { pair, parent } => {
                 let _turn = self.turns.acquire().await.expect("it is never closed");
                 let dress = self
@@ -201,47 +219,50 @@ impl<'a> TreeCopy<'a> {
         let is_left_out = |it: &v1::DirEntry| {
             is_live && it.ino == hidden || self.target.kind.leaves_out(pair.source.ino, &it.name)
         };
-        let is_plain = |it: &v1::DirEntry| {
-            it.kind() != FileKind::Directory && it.attr.is_none_or(|attr| attr.nlink == 1)
+        let is_plain = |it: &v1::DirEntry| match it.kind() {
+            FileKind::Directory => self.with_directories,
+            _ => it.attr.is_none_or(|attr| attr.nlink == 1),
         };
-        let (files, mut singly): (Vec<_>, Vec<_>) = (page.entries.into_iter())
+        let (plain, others): (Vec<_>, Vec<_>) = (page.entries.into_iter())
             .filter(|it| !is_left_out(it))
             .partition(|it| self.in_bulk && is_plain(it));
-        self.bar.extend((files.len() + singly.len()) as u64);
+        self.bar.extend((plain.len() + others.len()) as u64);
+        let mut singly = Vec::from_iter(others.into_iter().map(|it| (it, 0)));
         let mut commands = FuturesUnordered::new();
-        for chunk in files.chunks(INODES_PER_COMMAND) {
-            commands.push(self.files(chunk, pair.target));
+        for chunk in plain.chunks(INODES_PER_COMMAND) {
+            commands.push(self.in_bulk(chunk, pair));
         }
-        while let Some(left) = commands.try_next().await? {
-            singly.extend(left);
+        while let Some(remains) = commands.try_next().await? {
+            singly.extend(remains.singly);
+            outcome.directories.extend(remains.directories);
         }
-        let made: Vec<Copied> = stream::iter(singly)
-            .map(|entry| async move {
+        outcome.changes_mtime = !singly.is_empty();
+        let made: Vec<(Copied, u64)> = stream::iter(singly)
+            .map(|(entry, base)| async move {
                 let _turn = self.turns.acquire().await.expect("it is never closed");
                 // An entry that only waits for its turn stays small.
-                Box::pin(self.listed(entry, pair)).await
+                Ok::<_, Error>((Box::pin(self.listed(entry, pair)).await?, base))
             })
             .buffer_unordered(self.at_once)
             .try_collect()
             .await?;
-        for copied in made {
+        for (copied, base) in made {
             if let Copied::Directory(below) = copied {
-                outcome.directories.push(*below);
+                outcome.directories.push(Pair { base, ..*below });
             }
         }
         Ok(outcome)
     }
 
-    /// Lets the cluster copy the files that are still as the source shows them into `parent`.
-    /// Returns those that must be copied one by one.
-    async fn files(&self, mut entries: &[v1::DirEntry], parent: u64) -> Result<Vec<v1::DirEntry>> {
+    /// Lets the cluster copy those entries of a directory that are still as the source shows them.
+    async fn in_bulk(&self, mut entries: &[v1::DirEntry], pair: &Pair) -> Result<Remains> {
         let turns = entries.len().div_ceil(FILES_PER_TURN) as u32;
         let _turns = self
             .turns
             .acquire_many(turns)
             .await
             .expect("it is never closed");
-        let mut left = Vec::new();
+        let mut remains = Remains::default();
         while !entries.is_empty() {
             let file = |it: &v1::DirEntry| v1::ClonedFile {
                 source: it.ino,
@@ -249,29 +270,41 @@ impl<'a> TreeCopy<'a> {
             };
             let files = entries.iter().map(file).collect();
             let op = Op::CloneFiles(v1::CloneFiles {
-                parent,
+                parent: pair.target,
                 files,
                 unchanged_since: self.source.seq(),
+                with_directories: self.with_directories,
+                base: pair.base,
             });
             let reply = match self.target.change(op).await {
                 Ok(reply) if (1..=entries.len()).contains(&reply.files.len()) => reply,
-                Ok(_) => return Err(Error::new("the cluster sent an unexpected response")),
+                Ok(_) => return Err(unexpected().into()),
                 // A lasting reason, such as a full quota, is reported for the file that meets it.
                 Err(ClientError::Verdict(_)) => break,
                 Err(error) => return Err(error.into()),
             };
             self.bytes.fetch_add(reply.value, Ordering::Relaxed);
             for (entry, outcome) in entries.iter().zip(&reply.files) {
-                if outcome.error == FsError::None as i32 {
-                    self.count(0);
-                } else {
-                    left.push(entry.clone());
+                if outcome.error != FsError::None as i32 {
+                    remains.singly.push((entry.clone(), outcome.base));
+                    continue;
+                }
+                self.count(0);
+                if outcome.copy != 0 {
+                    remains.directories.push(Pair {
+                        source: entry.attr.ok_or_else(unexpected)?,
+                        target: outcome.copy,
+                        base: outcome.base,
+                        is_dressed: true,
+                    });
                 }
             }
             entries = &entries[reply.files.len()..];
         }
-        left.extend_from_slice(entries);
-        Ok(left)
+        remains
+            .singly
+            .extend(entries.iter().map(|it| (it.clone(), 0)));
+        Ok(remains)
     }
 
     async fn listed(&self, entry: v1::DirEntry, pair: &Pair) -> Result<Copied> {
@@ -345,8 +378,11 @@ impl<'a> TreeCopy<'a> {
         match (kind, &self.target.kind) {
             (FileKind::Directory, _) => {
                 self.count(0);
-                let (source, target) = (*original, made.ino);
-                return Ok(Copied::Directory(Box::new(Pair { source, target })));
+                return Ok(Copied::Directory(Box::new(Pair {
+                    source: *original,
+                    target: made.ino,
+                    ..Pair::default()
+                })));
             }
             (FileKind::File, Kind::Restore(copier)) => copier.copy(original, made.ino).await?,
             (FileKind::File, _) => self.share_viewed(original, made.ino).await?,
@@ -391,6 +427,9 @@ impl<'a> TreeCopy<'a> {
                     ino: copy,
                     extents: first.to_vec(),
                     size_min: original.size,
+                    // The copy of a file with hard links has some too.
+                    original: if original.nlink == 1 { original.ino } else { 0 },
+                    unchanged_since: self.source.seq().unwrap_or_default(),
                 });
                 let shared = self.target.change(share).await;
                 if matches!(shared, Err(ClientError::Verdict(FsError::SegmentFenced))) {

@@ -12,6 +12,10 @@ use heliofs_proto::v1::Attr;
 pub(super) struct Pair {
     pub(super) source: Attr,
     pub(super) target: u64,
+    /// The same directory in the previous snapshot, or 0.
+    pub(super) base: u64,
+    /// The copy already has its final attributes.
+    pub(super) is_dressed: bool,
 }
 
 pub(super) enum Job {
@@ -30,6 +34,8 @@ pub(super) struct Outcome {
     pub(super) directories: Vec<Pair>,
     /// The cookie before its next page.
     pub(super) next: Option<u64>,
+    /// An entry was created by a command that changes the directory's mtime.
+    pub(super) changes_mtime: bool,
 }
 
 impl Outcome {
@@ -82,6 +88,7 @@ impl Walk {
             .get_mut(&outcome.target)
             .expect("it awaits this outcome");
         directory.awaited += outcome.directories.len();
+        directory.pair.is_dressed &= !outcome.changes_mtime;
         let pair = directory.pair;
         if let Some(after) = outcome.next {
             self.jobs.push(Job::Fill { pair, after });

@@ -95,6 +95,7 @@ async fn list(session: &Session, after: u64, segments_max: u32) -> Result<v1::Se
     let ask = Ask::ListSegments(v1::ListSegments {
         after,
         segments_max,
+        ..v1::ListSegments::default()
     });
     match session.maintain(ask).await? {
         Answer::Segments(page) => Ok(page),

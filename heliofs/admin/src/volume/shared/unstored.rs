@@ -42,7 +42,17 @@ pub(crate) fn show(unstored: &[v1::Unstored]) -> String {
 ///
 /// Errors: one can't.
 pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result<()> {
-    store(session, 0, say).await
+    store(session, (0, 0), say).await
+}
+
+/// Waits until no mount has staged data below the inode `below`. None stages any more until the view
+/// of `keeper` is pinned.
+pub(crate) async fn pause_staging(
+    session: &Session,
+    (below, keeper): (u64, u64),
+    say: impl Fn(String),
+) -> Result<()> {
+    store(session, (below, keeper), say).await
 }
 
 /// Like [`store_all`], but only for the mounts that may hold something back below `path`.
@@ -56,7 +66,7 @@ pub(crate) async fn store_below(
         Ok::<_, Error>(attrs.last().map_or(0, |attr| attr.ino))
     };
     let say = &say;
-    store_after_walk(walk, move |below| store(session, below, say)).await
+    store_after_walk(walk, move |below| store(session, (below, 0), say)).await
 }
 
 /// The walk recalls delegations, so it may wait for a mount that cannot flush. A call for the whole
@@ -78,7 +88,7 @@ async fn store_after_walk<F: Future<Output = Result<()>>>(
     store(below).await
 }
 
-async fn store(session: &Session, below: u64, say: impl Fn(String)) -> Result<()> {
+async fn store(session: &Session, (below, keeper): (u64, u64), say: impl Fn(String)) -> Result<()> {
     let (mut call, mut sessions, mut said) = (0, Vec::new(), Instant::now());
     loop {
         let wait_ms = WAIT.as_millis() as u32;
@@ -87,11 +97,14 @@ async fn store(session: &Session, below: u64, say: impl Fn(String)) -> Result<()
             wait_ms,
             below,
             sessions,
+            keeper,
         }));
         let stored = match asked.await {
             Ok(Answer::Stored(stored)) => stored,
             // A node of an earlier release, where mounts are asked file by file.
             Err(ClientError::Verdict(FsError::Invalid)) => return Ok(()),
+            // The keeper is gone, so pinning its view will fail too.
+            Err(ClientError::Verdict(FsError::Changed)) => return Ok(()),
             Err(ClientError::Verdict(FsError::NotPermitted))
                 if session.welcome().directory != 0 =>
             {

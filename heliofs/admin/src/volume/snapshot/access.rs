@@ -43,7 +43,7 @@ pub(crate) struct Top {
 
 /// Whether an attribute describes one snapshot, and must not be copied along with it.
 pub(crate) fn is_saved(name: &[u8]) -> bool {
-    [SAVED_MODE, SAVED_ACL].contains(&name)
+    [SAVED_MODE, SAVED_ACL, super::layout::ROTATED].contains(&name)
 }
 
 async fn xattr(reader: &Source<'_>, of: &Attr, name: &'static [u8]) -> Result<Option<Bytes>> {

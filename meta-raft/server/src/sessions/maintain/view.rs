@@ -22,6 +22,9 @@ pub(super) fn pin(
     session: u64,
     ask: v1::PinView,
 ) -> Served {
+    if ask.ends_pause && !volume.soft().views.knows(session, ask.ino) {
+        return Ok(Err(FsError::Changed));
+    }
     let Some(pin) = ctx.state.pin_view(volume.id)? else {
         return Ok(Err(FsError::Stale));
     };

@@ -506,6 +506,7 @@ impl<'e> Group<'_, 'e> {
             incoming: None,
             loaded: index,
             watched: BTreeMap::new(),
+            changed: Default::default(),
         };
         if known.record.second.is_some() {
             begin_walk(&mut known.copies);
