@@ -66,6 +66,7 @@ class Clients:
 
 
 def _before_threads_are_joined() -> None:
+    Writer.note_exit()
     if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
         abort_outage_waits()
 

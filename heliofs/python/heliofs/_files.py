@@ -10,11 +10,8 @@ import sys
 import threading
 import warnings
 import weakref
-from functools import partial
-from types import FrameType
 from typing import IO, TYPE_CHECKING, Any, ClassVar
 
-from ._handover import Handover
 from ._native import OnDrop, Sink, Source
 
 if TYPE_CHECKING:
@@ -97,6 +94,39 @@ def _reopen(fs: Any, path: str, ino: int, position: int) -> Reader:
     return reader
 
 
+class Dropped:
+    """A file that was dropped without `close`. `rest` is its buffer, or None if it is discarded."""
+
+    # The program is ending because of Ctrl-C.
+    is_interrupted = False
+    # During the exit, this module's globals may be gone.
+    _on_drop = OnDrop
+    _is_finalizing = staticmethod(sys.is_finalizing)
+
+    def __init__(self, path: str, mode: str, sink: Sink, rest: bytearray | None) -> None:
+        self._path = path
+        self._mode = mode
+        self._sink = sink
+        self._rest = rest
+
+    def when_freed(self) -> OnDrop:
+        """Until the file is freed, the finalizers of its wrappers may still write to it."""
+        return self._on_drop(self._finish)
+
+    def _finish(self, is_raising: bool) -> None:
+        if self._rest is None or (is_raising and self._mode != "ab"):
+            # Otherwise the extension module reports it.
+            if not self._is_finalizing():
+                self._sink.settle()
+                _warn(self._path, "was never closed, so its unflushed writes are discarded")
+        elif self._mode == "ab" and self.is_interrupted:
+            self._sink.settle()
+            _flush_promptly(self._path, self._sink, self._rest)
+        else:
+            self._sink.write(self._rest)
+            self._sink.commit(self._mode == "xb")
+
+
 class Writer(io.RawIOBase):
     """A file that is written from start to end. Except in mode "ab", it appears all at once."""
 
@@ -104,11 +134,12 @@ class Writer(io.RawIOBase):
     # A program may write and close a file during its exit, when this module's globals are gone.
     _getpid = staticmethod(os.getpid)
     _handled_exception = staticmethod(sys.exception)
-    _getframe = staticmethod(sys._getframe)
-    _is_finalizing = staticmethod(sys.is_finalizing)
     _piece = WRITE_BYTES
+    _dropped_type = Dropped
 
-    def __init__(self, path: str, mode: str, sink: Sink, autocommit: bool) -> None:
+    def __init__(
+        self, path: str, mode: str, sink: Sink, autocommit: bool, discard_dropped: bool = False
+    ) -> None:
         self.path = path
         self.mode = mode
         self._sink: Sink | None = sink
@@ -119,13 +150,21 @@ class Writer(io.RawIOBase):
         self._process = os.getpid()
         # A handler of an exception may itself save a file.
         self._exception_at_open = sys.exception()
+        # An interactive interpreter goes on after an uncaught exception.
+        self._uncaught_at_open = _uncaught()
         self._is_incomplete = False
-        self._handover = Handover()
-        # The cycle collector clears this before it calls `__del__`.
-        self._self = weakref.ref(self, id)
+        self._stores_if_dropped = autocommit and not discard_dropped
         self._on_drop: OnDrop | None = None
         self._is_wrapper_dropped = False
         self._all.add(self)
+
+    @classmethod
+    def note_exit(cls) -> None:
+        """Python forgets an uncaught exception before it drops the remaining files."""
+        Dropped.is_interrupted = isinstance(_uncaught(), KeyboardInterrupt)
+        for file in list(cls._all):
+            if _uncaught() is not file._uncaught_at_open:
+                file._stores_if_dropped = False
 
     @classmethod
     def any_is_open(cls) -> bool:
@@ -169,15 +208,7 @@ class Writer(io.RawIOBase):
                     sink.write(view[start : start + self._piece])
             self._position += len(view)
             self._is_incomplete = False
-            self._note_writer(self._getframe().f_back)
         return len(view)
-
-    def _note_writer(self, writer: FrameType | None) -> None:
-        """Wrappers write their last bytes in `close`, or in a function that it calls."""
-        self._handover.is_closing = False
-        for frame in (writer, writer and writer.f_back):
-            if frame and frame.f_code.co_name == "close" and not self._is_finalizing():
-                self._handover.note_close(frame)
 
     def _drain(self, sink: Sink) -> None:
         if self._buffer:
@@ -222,7 +253,7 @@ class Writer(io.RawIOBase):
         if self._sink is not None:
             self._sink.settle()
         self._sink = None
-        self._exception_at_open = None
+        self._exception_at_open = self._uncaught_at_open = None
         if self._on_drop is not None:
             self._on_drop.cancel()
         super().close()
@@ -265,34 +296,14 @@ class Writer(io.RawIOBase):
     def __del__(self) -> None:
         if self._sink is None or self._process != self._getpid():
             return
-        is_stored = not self._is_incomplete and (self.mode == "ab" or self._is_handed_over())
-        # The rest waits until the file is freed, because another finalizer may yet use it.
+        is_whole = self._stores_if_dropped and self._exception() is None
+        is_stored = not self._is_incomplete and (self.mode == "ab" or is_whole)
         rest = self._buffer if is_stored else None
-        self._on_drop = OnDrop(partial(_dropped, self.path, self.mode, self._sink, rest))
-
-    def _is_handed_over(self) -> bool:
-        """Whether the call that drops this file has finished writing it."""
-        return (
-            self._autocommit
-            and not self._is_finalizing()
-            and self._self() is not None
-            and self._exception() is None
-            and self._handover.is_finished(sys._getframe(1).f_back)
-        )
+        self._on_drop = self._dropped_type(self.path, self.mode, self._sink, rest).when_freed()
 
 
-def _dropped(path: str, mode: str, sink: Sink, rest: bytearray | None, is_raising: bool) -> None:
-    if rest is None or (is_raising and mode != "ab"):
-        # Otherwise the extension module reports it.
-        if not sys.is_finalizing():
-            sink.settle()
-            _warn(path, "was never closed, so its unflushed writes are discarded")
-    elif mode == "ab" and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
-        sink.settle()
-        _flush_promptly(path, sink, rest)
-    else:
-        sink.write(rest)
-        sink.commit(mode == "xb")
+def _uncaught() -> object:
+    return getattr(sys, "last_value", None)
 
 
 def _flush_promptly(path: str, sink: Sink, rest: bytearray) -> bool:

@@ -377,7 +377,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if mode == "xb" and self.lexists(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
         sink = client.append(inner) if mode == "ab" else client.replace(inner)
-        return Writer(path, mode, sink, autocommit)
+        return Writer(path, mode, sink, autocommit, self._options.get("discard_dropped", False))
 
     def cat_file(
         self, path: str, start: int | None = None, end: int | None = None, **kwargs: Any

@@ -35,6 +35,7 @@ class Options(TypedDict, total=False):
     io_timeout: float
     umask: int | None
     ls_detail: bool
+    discard_dropped: bool
 
 
 # Programs pass these to any file system. The client keeps its own caches valid.
@@ -52,7 +53,7 @@ GENERIC = {
 
 def client_key(options: Options) -> str:
     """File systems with equal keys share their clients."""
-    ignored = GENERIC | {"ls_detail"}
+    ignored = GENERIC | {"ls_detail", "discard_dropped"}
     return repr(sorted(it for it in options.items() if it[0] not in ignored))
 
 

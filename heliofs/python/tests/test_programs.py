@@ -32,6 +32,28 @@ STORING = {
     ),
     "dropped wrapper": (None, 'with fs.open(url, "wb") as f: io.TextIOWrapper(f).write("new")'),
     "chain": (None, '(fs.open(url, "wb")\n.write(b"new"))'),
+    "opened by a function": (
+        None,
+        """
+        def output(): return fs.open(url, "w")
+        print("new", end="", file=output())
+        """,
+    ),
+    "gzip in one line": ("gzip", 'gzip.open(fs.open(url, "wb"), "wb").write(b"new")'),
+    "local variable": (None, 'def save(): f = fs.open(url, "w"); f.write("new")\nsave()'),
+    "global variable": (None, 'f = fs.open(url, "w"); f.write("new")'),
+    "global with a function": (
+        None,
+        'f = fs.open(url, "w"); f.write("new"); late.append(lambda: 0)',
+    ),
+    "attribute of a module": (None, 'fsspec.kept = fs.open(url, "w"); fsspec.kept.write("new")'),
+    "successful exit": (None, 'f = fs.open(url, "w"); f.write("new"); sys.exit(0)'),
+    "cycle": (None, 'c = [fs.open(url, "w")]; c[0].write("new"); c.append(c); del c; gc.collect()'),
+    "in a handler": (None, 'try: 1 / 0\nexcept Exception: fs.open(url, "w").write("new")'),
+    "after an earlier error": (
+        None,
+        'sys.last_value = ValueError(); f = fs.open(url, "w"); f.write("new")',
+    ),
     "wrapper at exit": (
         "gzip",
         'f = gzip.open(fs.open(url, "wb"), "wt"); f.write("new"); atexit.register(f.close)',
@@ -69,6 +91,23 @@ FAILING = {
     "argument": 'fs.open(url, "wb").write(1 / 0)',
     "C function": 'pickle.dump([bytes(1 << 20), lambda: 0], fs.open(url, "wb"))',
     "uncaught": 'f = fs.open(url, "w"); f.write("half"); 1 / 0',
+    "uncaught in a function": 'json.dump([1, fs], fs.open(url, "w"))',
+    "uncaught through gzip": 'json.dump([1, fs], gzip.open(fs.open(url, "wb"), "wt"))',
+    "Ctrl-C": 'f = fs.open(url, "w"); f.write("half"); raise KeyboardInterrupt',
+    "in a handler": """
+        f = fs.open(url, "w"); f.write("half")
+        try: 1 / 0
+        except Exception: del f
+        """,
+    "caught after a with block": """
+        with contextlib.suppress(ZeroDivisionError), gzip.open(fs.open(url, "wb"), "wb") as f:
+            f.write(b"half"); 1 / 0
+        """,
+}
+
+# The package sees no failure in these, so only `discard_dropped` keeps the former file.
+UNSEEN = {
+    "argument": 'json.dump([1], fs.open(url, "w"))',
     "never closed": 'f = fs.open(url, "w"); f.write("half")',
     "suppressed": 'with contextlib.suppress(TypeError): json.dump([1, fs], fs.open(url, "w"))',
     "caught by the caller": """
@@ -77,51 +116,14 @@ FAILING = {
         try: save()
         except Exception as error: pass
         """,
-    "caught by the function": """
-        def save():
-            try: f = fs.open(url, "w"); f.write("half"); 1 / 0; f.close()
-            except Exception: pass
-        save()
-        """,
-    "collected": """
-        def save():
-            try: f = fs.open(url, "wb"); f.write(b"half"); 1 / 0; f.close()
-            except Exception as error: kept = error
-        save()
-        gc.collect()
-        """,
-    "kept error": """
-        errors = []
-        try: json.dump([1, fs], fs.open(url, "w"))
-        except Exception as error: errors.append(error)
-        errors.clear()
-        """,
-    "returned error": """
-        def save(): f = gzip.open(fs.open(url, "wb"), "wt"); f.write("half"); 1 / 0; f.close()
-        def attempt():
-            try: save()
-            except Exception as error: return error
-        str(attempt())
-        """,
-    "generator": """
-        def save(): f = gzip.open(fs.open(url, "wb"), "wb"); f.write(b"half"); yield; f.close()
-        steps = save(); next(steps); steps.close()
-        """,
     "cancelled task": """
         async def save(): f = fs.open(url, "w"); f.write("half"); await asyncio.Future()
         async def main(): asyncio.create_task(save()); await asyncio.sleep(0)
         asyncio.run(main())
         """,
     "exit in a function": """
-        def save(): f = gzip.open(fs.open(url, "wb"), "wt"); f.write("half"); sys.exit()
+        def save(): f = gzip.open(fs.open(url, "wb"), "wt"); f.write("half"); sys.exit(1)
         save()
-        """,
-    "never finalized": 'import logging; logging.basicConfig(stream=fs.open(url, "w"))',
-    "aborted": """
-        class Job:
-            def __init__(self): self.file = fs.open(url, "w"); self.file.write("half")
-            def abort(self): self.file = None
-        Job().abort()
         """,
 }
 
@@ -146,6 +148,33 @@ def test_a_write_that_did_not_finish_keeps_the_former_file_and_says_so(fs, root,
     errors = start(FAILING[name], f"helio://{root}/a").communicate(timeout=PATIENCE)[1]
     assert fs.cat(f"{root}/a") == b"old"
     assert "discarded" in errors
+
+
+@pytest.mark.parametrize("name", UNSEEN)
+def test_an_option_discards_every_dropped_file_and_says_so(fs, root, name):
+    fs.pipe(f"{root}/a", b"old")
+    option = 'fs = fsspec.filesystem("helio", discard_dropped=True)\n'
+    process = start(option + textwrap.dedent(UNSEEN[name]), f"helio://{root}/a")
+    errors = process.communicate(timeout=PATIENCE)[1]
+    assert fs.cat(f"{root}/a") == b"old"
+    assert "discarded" in errors
+
+
+def test_a_file_that_is_dropped_after_a_failed_write_is_discarded(fs, cluster):
+    path = cluster.format("small", "--capacity", "1M") + "/a"
+    fs.pipe(path, b"old")
+    program = """
+        f = fs.open(url, "wb")
+        with contextlib.suppress(OSError):
+            for _ in range(1000): f.write(bytes(1 << 20))
+            sys.exit("no write has failed")
+        del f
+        """
+    process = start(program, f"helio://{path}")
+    errors = process.communicate(timeout=PATIENCE)[1]
+    assert (fs.cat(path), process.returncode) == (b"old", 0)
+    assert "discarded" in errors
+    fs.disconnect()
 
 
 @pytest.mark.parametrize(
