@@ -5,6 +5,7 @@ mod browsers;
 mod directories;
 mod multipart;
 mod requests;
+mod responses;
 pub(crate) mod served;
 mod slow_clients;
 mod small_objects;

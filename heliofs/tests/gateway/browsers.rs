@@ -45,7 +45,7 @@ fn a_form_uploads_any_bytes_under_the_name_of_its_file() {
     expect(
         post(&gateway, "in/${filename}", &table),
         204,
-        &["location: /bucket/in/table.csv"],
+        &[&format!("location: {}/bucket/in/table.csv", gateway.url)],
     );
     expect(
         post(&gateway, "in/${filename}", b""),

@@ -67,6 +67,59 @@ fn a_tree_whose_keys_were_deleted_is_not_listed_until_it_has_a_file_again() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_tree_that_no_listing_shows_gives_way_to_an_object() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let top = mount.join("bucket");
+    for name in ["put", "exclusive", "parts", "listed", "fifo", "limited"] {
+        fs::create_dir_all(top.join(name).join("year/month")).unwrap();
+        fs::write(top.join(name).join("year/month/part"), "rows").unwrap();
+        expect(
+            gateway.ask("DELETE", &format!("bucket/{name}/year/month/part"), &[]),
+            204,
+            &[],
+        );
+    }
+    expect(gateway.ask("PUT", "bucket/put", &[]), 200, &[]);
+    expect(
+        gateway.ask("PUT", "bucket/exclusive", &["if-none-match: *"]),
+        200,
+        &[],
+    );
+    wait(put_in_parts(
+        &gateway.bucket("bucket"),
+        "parts",
+        noise(10, 1),
+    ));
+    assert_eq!(
+        wait(keys(&gateway.bucket("bucket"))),
+        ["exclusive", "parts", "put"]
+    );
+
+    fs::create_dir(top.join("listed/new")).unwrap();
+    run(Command::new("mkfifo").arg(top.join("fifo/year/pipe"))).success();
+    let limited = top.join("limited/year");
+    cluster
+        .run(&[
+            "quota",
+            "set",
+            limited.to_str().unwrap(),
+            "--capacity",
+            "1M",
+        ])
+        .success();
+    for name in ["listed", "fifo", "limited"] {
+        let put = gateway.ask("PUT", &format!("bucket/{name}"), &[]);
+        expect(put, 409, &["ExistingObjectIsDirectory"]);
+    }
+    for kept in ["listed/new", "fifo/year/pipe", "limited/year"] {
+        assert!(top.join(kept).exists(), "{kept}");
+    }
+    mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_keeps_its_quota_and_its_owner_when_its_last_object_goes() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);

@@ -57,7 +57,12 @@ fn unknown_s3_operations_get_501() {
             Some("if-unmodified-since: Mon, 01 Jan 2001 00:00:00 GMT"),
         ),
         ("PUT", "bucket/file?x-amz-acl=public-read", None),
-        ("PUT", "bucket/file?x-amz-checksum-sha256=AAAA", None),
+        ("PUT", "bucket/file?x-amz-website-redirect-location=a", None),
+        (
+            "PUT",
+            "bucket/file",
+            Some("x-amz-server-side-encryption-aws-kms-key-id: a"),
+        ),
         (
             "PUT",
             "bucket/file",

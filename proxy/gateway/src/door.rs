@@ -9,10 +9,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::Router;
-use axum::body::HttpBody;
+use axum::body::{Body, HttpBody};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::{CONNECTION, CONTENT_TYPE, EXPECT, RETRY_AFTER};
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::serve::Listener;
@@ -31,6 +31,26 @@ const HEADER_BYTES_MAX: usize = 16 << 10;
 /// `http` or `https`, if the request's connection tells.
 #[derive(Clone, Copy)]
 pub(crate) struct Scheme(pub(crate) Option<&'static str>);
+
+impl Scheme {
+    /// That of the connection on which a request came.
+    pub(crate) fn of(extensions: &Extensions) -> Option<&'static str> {
+        extensions.get::<Self>().and_then(|it| it.0)
+    }
+}
+
+/// The scheme and the host under which a client has reached the gateway.
+pub(crate) fn origin(scheme: &str, uri: &Uri, headers: &HeaderMap) -> String {
+    let header = |name: &str| headers.get(name)?.to_str().ok();
+    let host = header("host").or(uri.authority().map(|it| it.as_str()));
+    // Each proxy on the way appends its own, so the first one is the client's.
+    let forwarded = header("x-forwarded-proto").and_then(|it| it.split(',').next());
+    let scheme = forwarded
+        .map(str::trim)
+        .filter(|it| matches!(*it, "http" | "https"))
+        .unwrap_or(scheme);
+    format!("{scheme}://{}", host.unwrap_or_default())
+}
 
 /// Which operation a request turned out to be, and whose key it has.
 #[derive(Clone, Default)]
@@ -119,6 +139,11 @@ async fn observe(
     if has_body && !response.status().is_success() {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(CONNECTION, close);
+    }
+    // A body of a known length would be announced, and clients take that for the object's length.
+    if response.status() == StatusCode::NOT_MODIFIED {
+        let nothing = futures::stream::empty::<io::Result<bytes::Bytes>>();
+        *response.body_mut() = Body::from_stream(nothing);
     }
     if let Ok(value) = HeaderValue::from_str(&id) {
         response

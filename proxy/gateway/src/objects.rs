@@ -4,12 +4,14 @@
 //!
 //! - [`name`]: keys and the names that they are made of
 //! - [`body`]: bytes that come in; [`put`]: what becomes of them, copies, removals
+//! - `directories`: removes trees that have no files
 //! - `budget`: the memory that bodies may take
 //! - [`find`]: one object; [`read`]: its bytes; [`list`]: many
 //! - [`parts`]: uploads in parts; `join`: one file of several, without moving a byte
 
 pub mod body;
 pub(crate) mod budget;
+mod directories;
 pub mod error;
 pub mod find;
 mod join;
@@ -238,52 +240,6 @@ impl Objects {
             Err(ClientError::Verdict(FsError::Exists)) => Err(Error::BucketExists),
             made => Ok(made.map(drop)?),
         }
-    }
-
-    /// Removes the directories of a bucket that has no files, also those that no listing shows.
-    ///
-    /// Errors: `BucketNotEmpty`.
-    async fn remove_directories(&self, top: Ino) -> Result<(), Error> {
-        let (mut pending, mut directories) = (vec![top], Vec::new());
-        while let Some(parent) = pending.pop() {
-            let mut after = 0;
-            loop {
-                let page = match self.session().read_dir(parent, after, ENTRIES, false).await {
-                    Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => break,
-                    page => page?.0,
-                };
-                for entry in &page.entries {
-                    let is_uploads = parent == top && entry.name == name::UPLOADS;
-                    if is_uploads || matches!(&entry.name[..], b"." | b"..") {
-                        continue;
-                    }
-                    if entry.kind() != FileKind::Directory {
-                        return Err(Error::BucketNotEmpty);
-                    }
-                    pending.push(Ino(entry.ino));
-                    directories.push(v1::Unlink {
-                        parent: parent.0,
-                        name: entry.name.clone(),
-                        directory: true,
-                    });
-                }
-                match page.entries.last() {
-                    Some(last) if !page.end => after = last.cookie,
-                    _ => break,
-                }
-            }
-        }
-        // Each one was found after its parent.
-        for unlink in directories.into_iter().rev() {
-            match self.change(Op::Unlink(unlink)).await {
-                Ok(_) | Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => {}
-                Err(ClientError::Verdict(FsError::NotEmpty | FsError::NotDirectory)) => {
-                    return Err(Error::BucketNotEmpty);
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
     }
 
     /// Removes a bucket without files; uploads that have begun don't count. Errors: `BucketNotEmpty`.

@@ -1,9 +1,9 @@
 //! S3 over [`crate::objects`].
 //!
 //! - `keys`: who may ask; `signatures`, `signed_headers`, `operations`: requests that are rejected before they run
-//! - `buckets`, `content`, `listing`, `uploads`: what is answered; what the volume has no such thing of is refused, never ignored
+//! - `buckets`, `content`, `reads`, `listing`, `uploads`: what is answered; what the volume has no such thing of is refused, never ignored
 //! - `hosts`, `detour`, `form`, `chunks`, `xml`: what s3s would reject, or keep in memory; `cors`: browsers
-//! - `body`, `conditions`, `headers`, `sums`: what requests say besides; `errors`: refusals by their S3 names
+//! - `body`, `conditions`, `headers`, `query`, `sums`: what requests say besides; `errors`: refusals by their S3 names
 
 mod body;
 mod buckets;
@@ -20,6 +20,8 @@ mod keys;
 mod listing;
 mod object_parts;
 mod operations;
+mod query;
+mod reads;
 mod signatures;
 mod signed_headers;
 mod sums;
@@ -38,6 +40,7 @@ use s3s::{S3, S3Request, S3Response, S3Result, s3_error};
 use self::detour::{Detour, restore, restore_source};
 pub(crate) use self::signatures::is_signed;
 use self::xml::Document;
+use crate::door::{Scheme, origin};
 use crate::keys::Keys;
 use crate::objects::Objects;
 
@@ -132,6 +135,12 @@ pub(crate) fn reject_headers(why: String, id: &str) -> Response {
     errors::respond(s3_error!(RequestHeaderSectionTooLarge, "{why}"), id)
 }
 
+/// The URL of a request, without its query.
+fn url<T>(request: &S3Request<T>) -> String {
+    let scheme = Scheme::of(&request.extensions).unwrap_or("http");
+    origin(scheme, &request.uri, &request.headers) + request.uri.path()
+}
+
 type Answer<T> = S3Result<S3Response<T>>;
 
 #[async_trait::async_trait]
@@ -152,7 +161,11 @@ impl S3 for Answers {
 
     async fn head_bucket(&self, request: S3Request<HeadBucketInput>) -> Answer<HeadBucketOutput> {
         self.look_at_bucket(&request.input.bucket).await?;
-        Ok(S3Response::new(HeadBucketOutput::default()))
+        Ok(S3Response::new(HeadBucketOutput {
+            // Any region is accepted, and GetBucketLocation names this one.
+            bucket_region: Some("us-east-1".to_owned()),
+            ..HeadBucketOutput::default()
+        }))
     }
 
     async fn delete_bucket(
@@ -229,11 +242,11 @@ impl S3 for Answers {
     }
 
     async fn get_object(&self, request: S3Request<GetObjectInput>) -> Answer<GetObjectOutput> {
-        self.get(request.input, &request.headers).await
+        self.get(restore(request)).await
     }
 
     async fn head_object(&self, request: S3Request<HeadObjectInput>) -> Answer<HeadObjectOutput> {
-        self.head(request.input, &request.headers).await
+        self.head(restore(request)).await
     }
 
     async fn get_object_attributes(
@@ -259,7 +272,9 @@ impl S3 for Answers {
         &self,
         request: S3Request<DeleteObjectInput>,
     ) -> Answer<DeleteObjectOutput> {
-        self.delete(request.input).await
+        let request = restore(request);
+        let if_match = conditions::text(&request.headers, "if-match");
+        self.delete(request.input, if_match).await
     }
 
     async fn delete_objects(
@@ -326,7 +341,7 @@ impl S3 for Answers {
         mut request: S3Request<UploadPartCopyInput>,
     ) -> Answer<UploadPartCopyOutput> {
         restore_source(&mut request.input.copy_source, &request.extensions);
-        self.part_copy(request.input).await
+        self.part_copy(restore(request)).await
     }
 
     async fn list_parts(&self, request: S3Request<ListPartsInput>) -> Answer<ListPartsOutput> {
@@ -337,7 +352,7 @@ impl S3 for Answers {
         &self,
         request: S3Request<CompleteMultipartUploadInput>,
     ) -> Answer<CompleteMultipartUploadOutput> {
-        self.complete(request).await
+        self.complete(restore(request)).await
     }
 
     async fn abort_multipart_upload(

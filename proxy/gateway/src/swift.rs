@@ -202,7 +202,7 @@ impl Swift {
             return Ok(info());
         }
         if path.starts_with("/auth/") {
-            let scheme = parts.extensions.get::<Scheme>().and_then(|it| it.0);
+            let scheme = Scheme::of(&parts.extensions);
             return self.login(&asking, &parts.uri, scheme.unwrap_or(self.scheme));
         }
         let key = self.admit(&asking)?;

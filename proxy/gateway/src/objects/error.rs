@@ -26,7 +26,7 @@ pub enum Error {
     #[error("a parent directory of the key is an existing object or a symbolic link")]
     ParentIsObject,
     /// `a` can't be where `a/b` is.
-    #[error("there are objects below this key")]
+    #[error("this key names a directory that has files, a quota or a token")]
     IsDirectory,
     /// A condition does not hold.
     #[error("the object does not match the request's precondition")]

@@ -8,6 +8,7 @@ use heliofs_proto::v1::{self, FileKind};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Error, Key, Objects};
+use crate::validators::parse_date;
 
 /// Extents that come with an answer: of a file that was written in one go, a GiB.
 const EXTENTS: u32 = 256;
@@ -69,12 +70,10 @@ impl Object {
     /// Whether an `If-Range` header names this content, which is shown as `modified` at that time.
     pub(crate) fn is_resumable(&self, if_range: &[u8], modified: i64) -> bool {
         let text = String::from_utf8_lossy(if_range);
-        match httpdate::parse_http_date(&text) {
-            Ok(time) => time
-                .duration_since(std::time::UNIX_EPOCH)
-                .is_ok_and(|since| since.as_secs().cast_signed() == modified),
+        match parse_date(&text) {
+            Some(time) => time == modified,
             // A weak ETag keeps its prefix, and so never matches.
-            Err(_) => text.trim().trim_matches('"') == self.etag,
+            None => text.trim().trim_matches('"') == self.etag,
         }
     }
 

@@ -276,6 +276,18 @@ impl Objects {
         source: &Object,
         range: Range<u64>,
     ) -> Result<String, Error> {
+        let part = self.copy_part_with_sums(upload, number, (source, range), "");
+        Ok(part.await?.etag)
+    }
+
+    /// Like [`Self::copy_part`], for a caller that has computed the checksums of these bytes.
+    pub(crate) async fn copy_part_with_sums(
+        &self,
+        upload: &Upload,
+        number: u32,
+        (source, range): (&Object, Range<u64>),
+        sums: &str,
+    ) -> Result<Object, Error> {
         // Says of which bytes it is; nobody has read them.
         let of = (
             source.attr.ino,
@@ -287,16 +299,16 @@ impl Objects {
         let joined = self
             .joined(upload.ino, "joined", &[(source.attr, range)])
             .await?;
+        let record = format!("{etag} {sums}").trim_end().to_owned();
         let put = v1::Put {
             from_parent: upload.ino.0,
             from_name: joined,
-            etag: etag.clone().into(),
+            etag: record.clone().into(),
             ..v1::Put::default()
         };
-        self.name_part(upload, number, put)
-            .await
-            .map_err(no_upload)?;
-        Ok(etag)
+        let named = self.name_part(upload, number, put).await;
+        let attr = named.map_err(no_upload)?.attr.unwrap_or_default();
+        Ok(Object::of(attr, record.as_bytes()))
     }
 
     /// The parts that are there, by number. Errors: `NoUpload`.

@@ -62,6 +62,16 @@ impl New<'_> {
     }
 }
 
+/// The fields of a command that removes an object.
+pub(super) fn removal() -> v1::Put {
+    v1::Put {
+        remove: true,
+        // Asks the cluster to keep emptied directories that have settings, and to hide them.
+        etag: Bytes::from_static(b"kept"),
+        ..v1::Put::default()
+    }
+}
+
 impl Objects {
     /// Puts a body under a key, which ends with a slash for a directory: that has no bytes.
     ///
@@ -150,6 +160,7 @@ impl Objects {
             return Err(Error::BadName("an object can have at most 50 metadata entries").into());
         }
         let mut refused = None;
+        let mut may_vacate = !put.remove && !parsed.is_directory;
         for _ in 0..TRIES {
             let expected = self.expect(bucket, key, new.only_if).await?;
             // Nobody was faster: the name is taken by something that is no object, such as a link.
@@ -165,6 +176,16 @@ impl Objects {
                 Ok(reply) => return Ok(Object::of(reply.attr.unwrap_or_default(), &put.etag)),
                 Err(error) => error,
             };
+            let is_taken = match error {
+                ClientError::Verdict(FsError::IsDirectory) => true,
+                // The condition has found no object there.
+                ClientError::Verdict(FsError::Exists) => expected.is_some(),
+                _ => false,
+            };
+            if is_taken && std::mem::take(&mut may_vacate) && self.vacate(&put.path).await? {
+                refused = None;
+                continue;
+            }
             match error {
                 // Somebody else was faster: what is there now decides.
                 ClientError::Verdict(FsError::Exists | FsError::Changed | FsError::NotFound)
@@ -284,17 +305,11 @@ impl Objects {
             only_if,
             ..New::default()
         };
-        let remove = v1::Put {
-            remove: true,
-            // Asks the cluster to keep emptied directories that have settings, and to hide them.
-            etag: Bytes::from_static(b"kept"),
-            ..v1::Put::default()
-        };
         if Key::parse(key).is_err() {
             self.bucket(bucket).await?;
             return Err(Error::NotFound);
         }
-        match self.place(bucket, key, remove, &new).await {
+        match self.place(bucket, key, removal(), &new).await {
             Ok(_) => Ok(()),
             // Which of them is not there?
             Err(Refused {

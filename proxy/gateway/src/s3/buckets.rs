@@ -3,7 +3,7 @@
 use s3s::S3Response;
 use s3s::dto::*;
 
-use super::errors::{refusal, unsupported};
+use super::errors::{refusal, refusal_for, unsupported};
 use super::{Answer, Answers, headers};
 
 /// There is one, whatever keys are used: permissions are those of the gateway.
@@ -30,7 +30,8 @@ pub(super) fn grants() -> Vec<Grant> {
 
 impl Answers {
     pub(super) async fn look_at_bucket(&self, bucket: &str) -> s3s::S3Result<()> {
-        self.objects.bucket(bucket).await.map(drop).map_err(refusal)
+        let found = self.objects.bucket(bucket).await.map(drop);
+        found.map_err(|error| refusal_for(error, bucket, ""))
     }
 
     pub(super) async fn buckets(&self, ask: ListBucketsInput) -> Answer<ListBucketsOutput> {

@@ -1,65 +1,135 @@
 //! Conditions of requests: by ETag, by time.
 
 use axum::http::HeaderMap;
-use s3s::dto::{ETagCondition, Timestamp};
+use s3s::dto::ETagCondition;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::errors::{refusal, unsupported};
-use super::headers;
+use super::errors::{refusal_for, unsupported, with_fields};
 use crate::objects::{Error, Object, Objects};
+use crate::validators::{lists, parse_date};
 
-/// What a request says of the object that it reads.
-#[derive(Default)]
-pub(super) struct Reading {
-    pub(super) if_match: Option<ETagCondition>,
-    pub(super) if_none_match: Option<ETagCondition>,
-    pub(super) if_modified_since: Option<Timestamp>,
-    pub(super) if_unmodified_since: Option<Timestamp>,
+/// The headers with ETags. They are read here, because s3s takes no lists.
+pub(super) const BY_ETAG: [&str; 4] = [
+    "if-match",
+    "if-none-match",
+    "x-amz-copy-source-if-match",
+    "x-amz-copy-source-if-none-match",
+];
+
+/// The headers with dates. They are read here, because s3s takes only one form.
+pub(super) const BY_DATE: [&str; 4] = [
+    "if-modified-since",
+    "if-unmodified-since",
+    "x-amz-copy-source-if-modified-since",
+    "x-amz-copy-source-if-unmodified-since",
+];
+
+/// The value of a header. Several lines of it are one list.
+pub(super) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
+    let lines = headers.get_all(name).into_iter();
+    let lines = Vec::from_iter(lines.map(|it| String::from_utf8_lossy(it.as_bytes())));
+    (!lines.is_empty()).then(|| lines.join(","))
 }
 
-/// Whether a condition names an object.
-pub(super) fn names(condition: &ETagCondition, object: &Object) -> bool {
-    match condition {
-        ETagCondition::Any => true,
-        ETagCondition::ETag(etag) => etag.value() == object.etag,
-    }
+fn failed(condition: &str) -> S3Error {
+    let error = s3_error!(
+        PreconditionFailed,
+        "the object does not match the request's precondition"
+    );
+    with_fields(error, &[("Condition", condition)])
+}
+
+fn modified(object: &Object) -> i64 {
+    object.attr.mtime.div_euclid(1_000_000_000).max(0)
+}
+
+/// What a request says of the object that it reads.
+pub(super) struct Reading {
+    /// What the names of its headers begin with.
+    prefix: &'static str,
+    if_match: Option<String>,
+    if_none_match: Option<String>,
+    if_modified_since: Option<i64>,
+    if_unmodified_since: Option<i64>,
 }
 
 impl Reading {
-    /// Errors: `PreconditionFailed`; what `unchanged` says, if the client has the object already. RFC 9110, 13.2.2.
-    pub(super) fn check(&self, object: &Object, unchanged: fn(&Object) -> S3Error) -> S3Result<()> {
-        let modified = headers::time(object.attr.mtime);
-        let failed = || {
-            s3_error!(
-                PreconditionFailed,
-                "the object does not match the request's precondition"
-            )
-        };
-        match (&self.if_match, &self.if_unmodified_since) {
-            (Some(condition), _) if !names(condition, object) => return Err(failed()),
-            (None, Some(since)) if modified > *since => return Err(failed()),
+    /// Of a GET or a HEAD. As RFC 9110 demands, it ignores a date that it cannot read.
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        Self::with_prefix(headers, "")
+    }
+
+    /// Of the source of a copy. Errors: `InvalidArgument`, because a write ignores no condition.
+    pub(super) fn of_source(headers: &HeaderMap) -> S3Result<Self> {
+        const PREFIX: &str = "x-amz-copy-source-";
+        for name in BY_DATE.iter().filter(|it| it.starts_with(PREFIX)) {
+            if text(headers, name).is_some_and(|it| parse_date(&it).is_none()) {
+                return Err(s3_error!(InvalidArgument, "{name} must be an HTTP date"));
+            }
+        }
+        Ok(Self::with_prefix(headers, PREFIX))
+    }
+
+    fn with_prefix(headers: &HeaderMap, prefix: &'static str) -> Self {
+        let text = |name: &str| text(headers, &format!("{prefix}{name}"));
+        let date = |name: &str| parse_date(&text(name)?);
+        Self {
+            prefix,
+            if_match: text("if-match"),
+            if_none_match: text("if-none-match"),
+            if_modified_since: date("if-modified-since"),
+            if_unmodified_since: date("if-unmodified-since"),
+        }
+    }
+
+    /// Whether the client has the object already, by RFC 9110, 13.2.2. Errors: `PreconditionFailed`.
+    pub(super) fn is_current(&self, object: &Object) -> S3Result<bool> {
+        let modified = modified(object);
+        match (&self.if_match, self.if_unmodified_since) {
+            (Some(list), _) if !lists(list, &object.etag) => return Err(self.failed("If-Match")),
+            (None, Some(since)) if modified > since => {
+                return Err(self.failed("If-Unmodified-Since"));
+            }
             _ => {}
         }
-        match (&self.if_none_match, &self.if_modified_since) {
-            (Some(condition), _) if names(condition, object) => Err(unchanged(object)),
-            (None, Some(since)) if modified <= *since => Err(unchanged(object)),
-            _ => Ok(()),
+        Ok(match (&self.if_none_match, self.if_modified_since) {
+            (Some(list), _) => lists(list, &object.etag),
+            (None, since) => since.is_some_and(|since| modified <= since),
+        })
+    }
+
+    /// Errors: `PreconditionFailed`, also where a GET would get 304.
+    pub(super) fn check_source(&self, object: &Object) -> S3Result<()> {
+        if !self.is_current(object)? {
+            Ok(())
+        } else if self.if_none_match.is_some() {
+            Err(self.failed("If-None-Match"))
+        } else {
+            Err(self.failed("If-Modified-Since"))
         }
+    }
+
+    fn failed(&self, name: &str) -> S3Error {
+        failed(&format!("{}{name}", self.prefix))
     }
 }
 
 /// Whether a request's range applies: `If-Range` must name the object as it is now, or the client
 /// would join parts of two versions.
 pub(super) fn is_resumable(headers: &HeaderMap, object: &Object) -> bool {
-    let modified = object.attr.mtime.div_euclid(1_000_000_000).max(0);
     let if_range = headers.get("if-range");
-    if_range.is_none_or(|it| object.is_resumable(it.as_bytes(), modified))
+    if_range.is_none_or(|it| object.is_resumable(it.as_bytes(), modified(object)))
+}
+
+/// Whether s3s takes this for an ETag or `*`.
+pub(super) fn is_etag(text: &str) -> bool {
+    ETagCondition::parse_http_header(text.trim().as_bytes()).is_ok()
 }
 
 /// What a request says of the object whose place it takes.
 pub(super) struct Writing {
-    if_match: Option<ETagCondition>,
-    if_none_match: Option<ETagCondition>,
+    if_match: Option<String>,
+    if_none_match: Option<String>,
 }
 
 impl Writing {
@@ -69,12 +139,12 @@ impl Writing {
         {
             return Err(unsupported("time-based conditions on writes"));
         }
-        let condition = |name: &str| {
-            let said = headers
-                .get(name)
-                .map(|said| ETagCondition::parse_http_header(said.as_bytes()));
-            said.transpose()
-                .map_err(|_| s3_error!(InvalidArgument, "{name} must be an ETag or *"))
+        // A condition that names nothing would let `If-None-Match` overwrite anything.
+        let condition = |name: &str| match text(headers, name) {
+            Some(list) if !list.split(',').all(is_etag) => {
+                Err(s3_error!(InvalidArgument, "{name} must be ETags or *"))
+            }
+            list => Ok(list),
         };
         Ok(Self {
             if_match: condition("if-match")?,
@@ -95,13 +165,16 @@ impl Writing {
         bucket: &str,
         key: &str,
     ) -> S3Error {
-        if error == Error::NotAsExpected
-            && self.if_match.is_some()
-            && let Err(missing @ Error::NotFound) = objects.find(bucket, key).await
-        {
-            return refusal(missing);
+        if error != Error::NotAsExpected {
+            return refusal_for(error, bucket, key);
         }
-        refusal(error)
+        if self.if_match.is_none() {
+            return failed("If-None-Match");
+        }
+        match objects.find(bucket, key).await {
+            Err(missing @ Error::NotFound) => refusal_for(missing, bucket, key),
+            _ => failed("If-Match"),
+        }
     }
 
     /// Whether it may be put there.
@@ -109,19 +182,17 @@ impl Writing {
         let matches = self
             .if_match
             .as_ref()
-            .is_none_or(|condition| there.is_some_and(|there| names(condition, there)));
+            .is_none_or(|list| there.is_some_and(|there| lists(list, &there.etag)));
         let clear = self
             .if_none_match
             .as_ref()
-            .is_none_or(|condition| there.is_none_or(|there| !names(condition, there)));
+            .is_none_or(|list| there.is_none_or(|there| !lists(list, &there.etag)));
         matches && clear
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use s3s::dto::ETag;
-
     use super::*;
 
     #[test]
@@ -130,8 +201,8 @@ mod tests {
             etag: "one".to_owned(),
             ..Object::default()
         };
-        let etag = |text: &str| Some(ETagCondition::ETag(ETag::Strong(text.to_owned())));
-        let any = || Some(ETagCondition::Any);
+        let etag = |text: &str| Some(text.to_owned());
+        let any = || etag("*");
         let allows = |if_match, if_none_match, there| {
             let writing = Writing {
                 if_match,

@@ -1,39 +1,21 @@
-//! Objects: get, put, copy, delete.
+//! Objects: put, copy, delete, attributes and tags.
 
-use axum::http::HeaderMap;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use s3s::dto::*;
-use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use super::body::sent;
-use super::conditions::{Reading, Writing, is_resumable, names};
-use super::errors::{refusal, unsupported};
-use super::headers::{self, Shown, etag, given, time};
+use super::conditions::{Reading, Writing};
+use super::errors::{refusal, refusal_for, unsupported};
+use super::headers::{self, etag, given, time};
 use super::sums::{self, with_sums};
 use super::{Answer, Answers, http_status, object_parts};
 use crate::objects::parts::PARTS_MAX;
 use crate::objects::{Error, Key, New, Object};
+use crate::validators::lists;
 
 /// Objects that one request deletes at once.
 const DELETED_AT_ONCE: usize = 64;
-
-/// 304, with what says which object it is.
-fn not_modified(object: &Object) -> S3Error {
-    let mut error = s3_error!(NotModified);
-    let mut headers = HeaderMap::new();
-    if let Ok(etag) = format!("\"{}\"", object.etag).parse() {
-        headers.insert("etag", etag);
-    }
-    error.set_headers(headers);
-    error
-}
-
-fn failed(_: &Object) -> S3Error {
-    s3_error!(
-        PreconditionFailed,
-        "the source object does not match the request's precondition"
-    )
-}
 
 /// The only version that an object has.
 pub(super) fn check_version(version: Option<&str>) -> S3Result<()> {
@@ -43,92 +25,6 @@ pub(super) fn check_version(version: Option<&str>) -> S3Result<()> {
             NoSuchVersion,
             "versioning is not supported: the only version ID is null"
         )),
-    }
-}
-
-/// What both GET and HEAD answer.
-macro_rules! described {
-    ($output:ident, $object:expr, $range:expr, $sums:expr) => {{
-        let (object, range): (&Object, &Option<std::ops::Range<u64>>) = ($object, $range);
-        let (shown, size) = (Shown(object), object.attr.size);
-        let sums: Checksum = $sums;
-        let length = range.as_ref().map_or(size, |range| range.end - range.start);
-        with_sums!(
-            $output {
-                accept_ranges: Some("bytes".to_owned()),
-                cache_control: shown.header("cache-control"),
-                content_disposition: shown.header("content-disposition"),
-                content_encoding: shown.header("content-encoding"),
-                content_language: shown.header("content-language"),
-                content_length: i64::try_from(length).ok(),
-                content_range: range.as_ref().map(|range| {
-                    format!(
-                        "bytes {}-{}/{size}",
-                        range.start,
-                        range.end.saturating_sub(1)
-                    )
-                }),
-                content_type: shown.content_type(),
-                checksum_type: sums.checksum_type.clone(),
-                e_tag: etag(&object.etag),
-                last_modified: Some(time(object.attr.mtime)),
-                metadata: shown.metadata(),
-            },
-            sums
-        )
-    }};
-}
-
-/// The checksum of what a response carries, if the request asks for it. A byte range has none.
-fn wanted_sums(
-    object: &Object,
-    mode: Option<ChecksumMode>,
-    part: Option<i32>,
-    is_partial: bool,
-) -> S3Result<Checksum> {
-    if mode.is_none_or(|mode| mode.as_str() != ChecksumMode::ENABLED) {
-        return Ok(Checksum::default());
-    }
-    Ok(match (part, object.parts().len()) {
-        (None, _) if is_partial => Checksum::default(),
-        (None, _) | (_, 0) => sums::from_line(&object.sums),
-        (Some(part), count) => {
-            object_parts::checksum(object, number(part)? as usize - 1, count).unwrap_or_default()
-        }
-    })
-}
-
-/// The bytes that a request wants, if not all, and of how many parts the object was made, if it asks for one.
-fn wanted(
-    object: &Object,
-    range: Option<Range>,
-    part: Option<i32>,
-) -> S3Result<(Option<std::ops::Range<u64>>, Option<i32>)> {
-    let size = object.attr.size;
-    let Some(part) = part else {
-        let range = range.map(|range| range.check(size)).transpose()?;
-        return Ok((range, None));
-    };
-    if range.is_some() {
-        return Err(s3_error!(
-            InvalidRequest,
-            "Cannot specify both Range header and partNumber query parameter"
-        ));
-    }
-    let number = number(part)?;
-    let parts = object.parts();
-    if parts.is_empty() && number == 1 {
-        return Ok(((size > 0).then_some(0..size), None));
-    }
-    match parts.get(number as usize - 1) {
-        Some(range) => Ok((Some(range.clone()), i32::try_from(parts.len()).ok())),
-        None => {
-            let Ok(code) = "InvalidPartNumber".parse::<s3s::S3ErrorCode>();
-            let text = "The requested partnumber is not satisfiable";
-            let mut error = S3Error::with_message(code, text);
-            error.set_status_code(http_status(416));
-            Err(error)
-        }
     }
 }
 
@@ -145,105 +41,40 @@ pub(super) fn number(given: i32) -> S3Result<u32> {
 
 impl Answers {
     pub(super) async fn find(&self, bucket: &str, key: &str) -> S3Result<Object> {
-        self.objects.find(bucket, key).await.map_err(refusal)
+        let found = self.objects.find(bucket, key).await;
+        found.map_err(|error| refusal_for(error, bucket, key))
     }
 
-    pub(super) async fn get(
+    /// Reads some bytes of an object to compute their checksum, as a line.
+    pub(super) async fn checksum(
         &self,
-        mut ask: GetObjectInput,
-        headers: &HeaderMap,
-    ) -> Answer<GetObjectOutput> {
-        check_version(ask.version_id.as_deref())?;
-        let location = self.objects.location(&ask.bucket, &ask.key).await;
-        if let Some(location) = location.map_err(refusal)? {
-            return Ok(S3Response::new(GetObjectOutput {
-                content_length: i64::try_from(location.len()).ok(),
-                e_tag: etag("location"),
-                last_modified: Some(time(0)),
-                body: Some(s3s::Body::from(location).into()),
-                ..GetObjectOutput::default()
-            }));
+        object: &Object,
+        range: std::ops::Range<u64>,
+        algorithm: &ChecksumAlgorithm,
+    ) -> S3Result<String> {
+        let mut hasher = sums::hasher_for(algorithm)?;
+        if !range.is_empty() {
+            let pieces = self.objects.read(object.clone(), range).await;
+            let mut pieces = std::pin::pin!(pieces.map_err(refusal)?);
+            while let Some(piece) = pieces.try_next().await.map_err(refusal)? {
+                hasher.update(&piece);
+            }
         }
-        let object = self.find(&ask.bucket, &ask.key).await?;
-        let reading = Reading {
-            if_match: ask.if_match.take(),
-            if_none_match: ask.if_none_match.take(),
-            if_modified_since: ask.if_modified_since.take(),
-            if_unmodified_since: ask.if_unmodified_since.take(),
-        };
-        reading.check(&object, not_modified)?;
-        let size = object.attr.size;
-        let (range, parts) = wanted(
-            &object,
-            ask.range.filter(|_| is_resumable(headers, &object)),
-            ask.part_number,
-        )?;
-        let mut output = described!(
-            GetObjectOutput,
-            &object,
-            &range,
-            wanted_sums(&object, ask.checksum_mode, ask.part_number, range.is_some())?
-        );
-        output.parts_count = parts;
-        output.tag_count = i32::try_from(headers::tags(&object).len())
-            .ok()
-            .filter(|tags| *tags > 0);
-        let status = range.is_some().then(|| http_status(206));
-        // These would replace the `response-expires` of the request.
-        let untyped = ask
-            .response_expires
-            .is_none()
-            .then(|| Shown(&object).untyped());
-        let wanted = range.unwrap_or(0..size);
-        if !wanted.is_empty() {
-            let bytes = self.objects.read(object, wanted).await.map_err(refusal)?;
-            output.body = Some(StreamingBlob::wrap(bytes));
-        }
-        let mut response = S3Response::new(output);
-        response.status = status;
-        response.headers = untyped.unwrap_or_default();
-        Ok(response)
+        Ok(sums::to_line(hasher.finalize()))
     }
 
-    pub(super) async fn head(
+    /// The checksums of a copy. Its source is read only for one that it does not have.
+    async fn sums_of_copy(
         &self,
-        mut ask: HeadObjectInput,
-        headers: &HeaderMap,
-    ) -> Answer<HeadObjectOutput> {
-        check_version(ask.version_id.as_deref())?;
-        let location = self.objects.location(&ask.bucket, &ask.key).await;
-        if let Some(location) = location.map_err(refusal)? {
-            return Ok(S3Response::new(HeadObjectOutput {
-                content_length: i64::try_from(location.len()).ok(),
-                e_tag: etag("location"),
-                last_modified: Some(time(0)),
-                ..HeadObjectOutput::default()
-            }));
-        }
-        let object = self.find(&ask.bucket, &ask.key).await?;
-        let reading = Reading {
-            if_match: ask.if_match.take(),
-            if_none_match: ask.if_none_match.take(),
-            if_modified_since: ask.if_modified_since.take(),
-            if_unmodified_since: ask.if_unmodified_since.take(),
+        source: &Object,
+        algorithm: Option<&ChecksumAlgorithm>,
+    ) -> S3Result<String> {
+        let known = sums::algorithms(&source.sums).unwrap_or_default();
+        let Some(algorithm) = algorithm.filter(|it| !known.contains(it)) else {
+            return Ok(source.sums.clone());
         };
-        reading.check(&object, not_modified)?;
-        let (range, parts) = wanted(
-            &object,
-            ask.range.filter(|_| is_resumable(headers, &object)),
-            ask.part_number,
-        )?;
-        let mut output = described!(
-            HeadObjectOutput,
-            &object,
-            &range,
-            wanted_sums(&object, ask.checksum_mode, ask.part_number, range.is_some())?
-        );
-        output.parts_count = parts;
-        let mut response = S3Response::new(output);
-        response.status = range.is_some().then(|| http_status(206));
-        response.headers = Shown(&object).untyped();
-        Ok(response)
+        let sum = self.checksum(source, 0..source.attr.size, algorithm);
+        Ok(sums::replace(&source.sums, &sum.await?))
     }
 
     pub(super) async fn attributes(
@@ -330,7 +161,7 @@ impl Answers {
         };
         check_version(version_id.as_deref())?;
         let object = self.find(bucket, key).await?;
-        reading.check(&object, failed)?;
+        reading.check_source(&object)?;
         Ok((object, format!("{bucket}/{key}")))
     }
 
@@ -339,13 +170,8 @@ impl Answers {
         request: S3Request<CopyObjectInput>,
     ) -> Answer<CopyObjectOutput> {
         let writing = Writing::of(&request.headers)?;
+        let reading = Reading::of_source(&request.headers)?;
         let mut ask = request.input;
-        let reading = Reading {
-            if_match: ask.copy_source_if_match.take(),
-            if_none_match: ask.copy_source_if_none_match.take(),
-            if_modified_since: ask.copy_source_if_modified_since.take(),
-            if_unmodified_since: ask.copy_source_if_unmodified_since.take(),
-        };
         let is_replaced = |directive: Option<&str>| match directive {
             None | Some("COPY") => Ok(false),
             Some("REPLACE") => Ok(true),
@@ -365,6 +191,8 @@ impl Answers {
                 "copying an object onto itself requires x-amz-metadata-directive: REPLACE"
             ));
         }
+        let sums = self.sums_of_copy(&source, ask.checksum_algorithm.as_ref());
+        let sums = sums.await?;
         let of_request = |name: &str| match name {
             "tags" => retags,
             _ => replaces,
@@ -375,10 +203,14 @@ impl Answers {
             .into_iter()
             .filter(|(name, _)| !of_request(name));
         let given = given.into_iter().filter(|(name, _)| of_request(name));
+        let mut meta: Vec<_> = kept.chain(given).collect();
+        if sums != source.sums {
+            object_parts::forget_checksums(&mut meta);
+        }
         let allows = |there: Option<&Object>| writing.allows(there);
         let new = New {
-            meta: kept.chain(given).collect(),
-            sums: source.sums.clone(),
+            meta,
+            sums,
             only_if: writing.is_given().then_some(&allows),
         };
         let (bucket, key) = (&ask.bucket, &ask.key);
@@ -404,21 +236,25 @@ impl Answers {
         }))
     }
 
-    pub(super) async fn delete(&self, ask: DeleteObjectInput) -> Answer<DeleteObjectOutput> {
+    /// `if_match` is a list of ETags.
+    pub(super) async fn delete(
+        &self,
+        ask: DeleteObjectInput,
+        if_match: Option<String>,
+    ) -> Answer<DeleteObjectOutput> {
         check_version(ask.version_id.as_deref())?;
         if ask.if_match_size.is_some() || ask.if_match_last_modified_time.is_some() {
             return Err(unsupported("conditions on size or time"));
         }
-        let allows = |there: Option<&Object>| match (&ask.if_match, there) {
-            (Some(condition), Some(there)) => names(condition, there),
+        let allows = |there: Option<&Object>| match (&if_match, there) {
+            (Some(list), Some(there)) => lists(list, &there.etag),
             (Some(_), None) => false,
             (None, _) => true,
         };
-        let only_if: Option<crate::objects::Condition<'_>> =
-            ask.if_match.is_some().then_some(&allows);
+        let only_if: Option<crate::objects::Condition<'_>> = if_match.is_some().then_some(&allows);
         match self.objects.remove(&ask.bucket, &ask.key, only_if).await {
             Ok(()) | Err(Error::NotFound) => {}
-            Err(error) => return Err(refusal(error)),
+            Err(error) => return Err(refusal_for(error, &ask.bucket, &ask.key)),
         }
         Ok(S3Response::with_status(
             DeleteObjectOutput::default(),
@@ -439,30 +275,31 @@ impl Answers {
         let deletions = futures::stream::iter(objects).map(|named| async move {
             let ask = DeleteObjectInput {
                 bucket: bucket.clone(),
-                if_match: named.e_tag.map(ETagCondition::ETag),
                 if_match_size: named.size,
                 if_match_last_modified_time: named.last_modified_time,
                 key: named.key.clone(),
-                version_id: named.version_id,
+                version_id: named.version_id.clone(),
                 ..DeleteObjectInput::default()
             };
-            (named.key, self.delete(ask).await)
+            let deleted = self.delete(ask, named.e_tag.map(ETag::into_value)).await;
+            (named.key, named.version_id, deleted)
         });
         let outcomes: Vec<_> = deletions.buffered(DELETED_AT_ONCE).collect().await;
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-        for (key, outcome) in outcomes {
+        for (key, version_id, outcome) in outcomes {
             let key = Some(key);
             match outcome {
                 Ok(_) if quiet == Some(true) => {}
                 Ok(_) => deleted.push(DeletedObject {
                     key,
+                    version_id,
                     ..DeletedObject::default()
                 }),
                 Err(error) => errors.push(s3s::dto::Error {
                     code: Some(error.code().as_str().to_owned()),
                     key,
                     message: error.message().map(str::to_owned),
-                    version_id: None,
+                    version_id,
                 }),
             }
         }

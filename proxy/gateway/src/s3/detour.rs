@@ -1,8 +1,9 @@
 //! Requests that s3s cannot parse as they are.
 //!
-//! s3s rejects some headers that S3 accepts, and a signature covers them, so they cannot be changed
-//! beforehand. Such a request passes s3s twice: once for its signature, and then without the
-//! signature and those headers. [`Verified`] carries what the second pass lacks.
+//! s3s rejects some headers that S3 accepts, and overlooks those in the query. A signature covers
+//! them, so they cannot be changed beforehand.
+//! Such a request passes s3s twice: once for its signature, and then without the signature and with
+//! headers that s3s can read. [`Verified`] carries what the second pass lacks.
 
 use std::sync::Arc;
 
@@ -12,9 +13,10 @@ use s3s::route::S3Route;
 use s3s::service::S3Service;
 use s3s::{Body, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 
+use super::conditions::{BY_DATE, BY_ETAG, is_etag};
 use super::headers::STORED;
 use super::hosts::Hosts;
-use super::{Answer, Answers, form};
+use super::{Answer, Answers, form, query};
 use crate::keys::Keys;
 use crate::objects::name::{escape, parameters, unescape};
 
@@ -59,14 +61,15 @@ fn is_date(text: &str) -> bool {
 /// The headers that s3s would reject. Without its `Range`, a request gets the whole object, which
 /// is how S3 responds to several ranges or to a malformed one.
 fn unparsable(headers: &HeaderMap) -> impl Iterator<Item = &'static str> {
-    STORED.into_iter().chain(["range"]).filter(|name| {
+    let names = STORED.into_iter().chain(["range"]);
+    names.chain(BY_DATE).chain(BY_ETAG).filter(|name| {
         headers
             .get(*name)
             .is_some_and(|value| match (*name, value.to_str()) {
                 (_, Err(_)) => true,
-                ("expires", Ok(text)) => !is_date(text),
                 ("range", Ok(text)) => Range::parse(text).is_err(),
-                _ => false,
+                (name, Ok(text)) if name == "expires" || BY_DATE.contains(&name) => !is_date(text),
+                (name, Ok(text)) => BY_ETAG.contains(&name) && !is_etag(text),
             })
     })
 }
@@ -116,6 +119,7 @@ impl S3Route for Detour {
             || unparsable(headers).next().is_some()
             || unusual_source(headers).is_some()
             || unusual_expiry(uri).is_some()
+            || query::headers(uri).next().is_some()
     }
 
     /// The second pass checks access, and a preflight needs none.
@@ -155,6 +159,8 @@ impl S3Route for Detour {
         *second.uri_mut() = uri.parse().map_err(|_| s3_error!(InvalidURI))?;
         *second.headers_mut() = request.headers;
         *second.extensions_mut() = request.extensions;
+        query::merge(&request.uri, second.headers_mut())?;
+        form::disguise(&mut second);
         let mut response = self.pass_again(second, verified).await?;
         if let Some(Ok(expiry)) = expiry.map(HeaderValue::try_from)
             && response.status.is_some_and(|status| status.is_success())

@@ -1,13 +1,15 @@
 //! Refusals by the names that S3 has for them.
 
 use axum::body::Body;
+use axum::http::HeaderValue;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use super::http_status;
 use crate::objects::Error;
 use crate::objects::body::TOO_SLOW;
-use crate::objects::name::protect_controls;
+use crate::objects::name::{escape, protect_controls, unescape};
 
 /// An error whose code s3s does not know.
 pub(super) fn custom(name: &str, status: u16, message: String) -> S3Error {
@@ -15,6 +17,32 @@ pub(super) fn custom(name: &str, status: u16, message: String) -> S3Error {
     let mut error = S3Error::with_message(code, message);
     error.set_status_code(http_status(status));
     error
+}
+
+/// An error of s3s has no place for further fields, so this header takes their XML to [`finish`].
+const FIELDS: &str = "x-heliofs-error-fields";
+
+/// Adds fields to the XML of an error.
+pub(super) fn with_fields(mut error: S3Error, fields: &[(&str, &str)]) -> S3Error {
+    let element = |(name, value): &(&str, &str)| {
+        format!("<{name}>{}</{name}>", quick_xml::escape::escape(*value))
+    };
+    let xml = escape(&fields.iter().map(element).collect::<String>());
+    let mut headers = error.headers().cloned().unwrap_or_default();
+    // These replace the headers that s3s would send.
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    headers.insert(FIELDS, xml.parse().expect("it is escaped"));
+    error.set_headers(headers);
+    error
+}
+
+/// Like [`refusal`], and it names the bucket or the key that is missing.
+pub(super) fn refusal_for(error: Error, bucket: &str, key: &str) -> S3Error {
+    match error {
+        Error::NoBucket => with_fields(refusal(error), &[("BucketName", bucket)]),
+        Error::NotFound => with_fields(refusal(error), &[("Key", key)]),
+        _ => refusal(error),
+    }
 }
 
 /// One that S3 has no name for.
@@ -83,8 +111,11 @@ pub(super) fn respond(error: S3Error, id: &str) -> Response {
 }
 
 /// Completes the XML of a response. The bytes of an object are a stream, and stay as they are.
-pub(super) fn finish(response: s3s::HttpResponse, id: &str) -> Response {
+pub(super) fn finish(mut response: s3s::HttpResponse, id: &str) -> Response {
     let is_error = response.status().as_u16() >= 400;
+    let fields = response.headers_mut().remove(FIELDS);
+    let fields = fields.and_then(|it| unescape(it.to_str().ok()?));
+    let fields = fields.unwrap_or_default();
     response.map(|body| {
         let Some(mut xml) = body.bytes().filter(|xml| !xml.is_empty()) else {
             return Body::new(body);
@@ -92,9 +123,10 @@ pub(super) fn finish(response: s3s::HttpResponse, id: &str) -> Response {
         if let Some(start) = xml.strip_suffix(b"</Error>").filter(|_| is_error) {
             let start = String::from_utf8_lossy(start);
             let message = missing_message(&start).unwrap_or_default();
-            xml =
-                format!("{start}{message}<RequestId>{id}</RequestId><HostId>{id}</HostId></Error>")
-                    .into();
+            xml = format!(
+                "{start}{message}{fields}<RequestId>{id}</RequestId><HostId>{id}</HostId></Error>"
+            )
+            .into();
         }
         protect_controls(&xml).map_or_else(|| xml.into(), Body::from)
     })

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::header::Entry;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use super::errors::refusal;
 use super::headers::{STORED, join_tags};
 use super::{Answer, xml};
 use crate::objects::Key;
-use crate::objects::name::escape;
+use crate::objects::name::{escape, parameters};
 
 /// The fields arrive before anything is authenticated.
 const FIELDS_WITHIN: Duration = Duration::from_secs(15);
@@ -62,8 +63,26 @@ pub(super) fn content_type(method: &Method, headers: &HeaderMap) -> Option<Strin
     form.filter(|_| method == Method::POST)
 }
 
+/// Keeps s3s from taking a request for a form because of its content type. A leading space does
+/// that, and signatures leave it out.
+pub(super) fn disguise<B>(request: &mut Request<B>) {
+    if content_type(request.method(), request.headers()).is_none() {
+        return;
+    }
+    if let Entry::Occupied(mut kinds) = request.headers_mut().entry("content-type") {
+        for kind in kinds.iter_mut() {
+            let padded = HeaderValue::from_bytes(&[b" ", kind.as_bytes()].concat());
+            *kind = padded.expect("a header may have spaces");
+        }
+    }
+}
+
 /// Hides a form from s3s.
 pub(super) fn mark<B>(request: &mut Request<B>) {
+    // In CreateMultipartUpload, the content type is that of the object.
+    if parameters(request.uri().query().unwrap_or_default()).any(|(name, _)| name == "uploads") {
+        return disguise(request);
+    }
     if let Some(kind) = content_type(request.method(), request.headers()) {
         let boundary = parts::parameter(&kind, "boundary").unwrap_or_default();
         request
@@ -83,6 +102,7 @@ impl Detour {
                 "a form must be posted to a bucket"
             ));
         }
+        let url = super::url(&request);
         let mut parts = Parts::new(request.input, &boundary.0)?;
         let fields = tokio::time::timeout(FIELDS_WITHIN, parts.fields()).await;
         let fields = fields
@@ -127,8 +147,9 @@ impl Detour {
         if let Some(error) = failure.lock().take() {
             return Err(error);
         }
+        let url = format!("{}/{}", url.trim_end_matches('/'), escape(key));
         match response.status {
-            Some(StatusCode::OK) => success(response.headers, &fields, &bucket, key, &location),
+            Some(StatusCode::OK) => success(response.headers, &fields, &bucket, key, &url),
             _ => Ok(response),
         }
     }

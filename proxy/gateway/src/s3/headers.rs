@@ -1,7 +1,7 @@
 //! Headers that objects keep, as extended attributes that programs can read and set, too: `user.mime_type`, `user.http.NAME`,
 //! `user.meta.NAME`, `user.tags`.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
@@ -36,8 +36,12 @@ const TAGS: &str = "tags";
 
 /// Whole seconds, as the protocol has them, of nanoseconds since 1970.
 pub(super) fn time(nanos: i64) -> Timestamp {
+    whole_seconds(nanos).into()
+}
+
+pub(super) fn whole_seconds(nanos: i64) -> SystemTime {
     let seconds = u64::try_from(nanos.div_euclid(1_000_000_000)).unwrap_or(0);
-    (UNIX_EPOCH + Duration::from_secs(seconds)).into()
+    UNIX_EPOCH + Duration::from_secs(seconds)
 }
 
 /// An ETag as answers have it.
@@ -64,7 +68,7 @@ pub(super) struct Given {
 
 /// A stored header as it was sent. Bytes that are not UTF-8 are read as Latin-1, as browsers do.
 pub(super) fn verbatim(headers: &HeaderMap, name: &str) -> Option<String> {
-    let bytes = headers.get(name)?.as_bytes();
+    let bytes = headers.get(name)?.as_bytes().trim_ascii();
     let latin1 = |_| bytes.iter().copied().map(char::from).collect();
     Some(String::from_utf8(bytes.to_vec()).unwrap_or_else(latin1))
 }
@@ -86,11 +90,11 @@ macro_rules! given {
             refused: [
                 (
                     "server-side encryption",
-                    $input.server_side_encryption.is_some(),
+                    $input.server_side_encryption.is_some() || $input.ssekms_key_id.is_some(),
                 ),
                 (
                     "server-side encryption with customer-provided keys",
-                    $input.sse_customer_algorithm.is_some(),
+                    $input.sse_customer_algorithm.is_some() || $input.sse_customer_key.is_some(),
                 ),
                 ("object locks", $input.object_lock_mode.is_some()),
                 (

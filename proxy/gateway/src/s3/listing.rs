@@ -3,7 +3,7 @@
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 
-use super::errors::refusal;
+use super::errors::refusal_for;
 use super::headers::{etag, time};
 use super::{Answer, Answers, buckets, sums};
 use crate::objects::list::Entry;
@@ -90,7 +90,8 @@ impl Answers {
             after: after.clone().unwrap_or_default(),
             max: max.clamp(0, KEYS_MAX) as usize,
         };
-        self.objects.list(bucket, &ask).await.map_err(refusal)
+        let page = self.objects.list(bucket, &ask).await;
+        page.map_err(|error| refusal_for(error, bucket, ""))
     }
 
     pub(super) async fn list(&self, ask: ListObjectsInput) -> Answer<ListObjectsOutput> {

@@ -7,6 +7,8 @@
 use axum::http::HeaderMap;
 use s3s::{S3Error, S3Result, s3_error};
 
+use super::query;
+
 /// Arguments of read operations. Clients often send them with an empty value.
 const READ_ARGUMENTS: [&str; 18] = [
     "bucket-region",
@@ -29,42 +31,30 @@ const READ_ARGUMENTS: [&str; 18] = [
     "versionId",
 ];
 
-/// Prefixes of the `x-amz-` parameters of presigned URLs: the signature, and headers that SDKs
-/// move into the query and that do not change which bytes an object gets.
-const PRESIGNED: [&str; 17] = [
+/// Prefixes of the `x-amz-` parameters that a write can ignore: the signature of a presigned URL, and
+/// headers that have no effect here.
+const PRESIGNED: [&str; 12] = [
     "algorithm",
-    "checksum-algorithm",
-    "checksum-mode",
-    "checksum-type",
     "content-sha256",
     "credential",
     "date",
     "expected-bucket-owner",
     "expires",
-    "meta-",
     "request-payer",
     "sdk-",
     "security-token",
     "signature",
     "signedheaders",
-    "tagging",
     "user-agent",
 ];
 
-/// Standard headers that some SDKs copy into the query of a presigned URL.
-const PRESIGNED_HEADERS: [&str; 8] = [
-    "cache-control",
-    "content-disposition",
-    "content-encoding",
-    "content-language",
-    "content-length",
-    "content-md5",
-    "content-type",
-    "expires",
-];
-
 /// Prefixes of headers that turn a write into something else, and that s3s would drop.
-const UNSUPPORTED_HEADERS: [&str; 3] = ["content-range", "x-amz-object-lock-", "x-amz-rename-"];
+const UNSUPPORTED_HEADERS: [&str; 4] = [
+    "content-range",
+    "x-amz-if-match-initiated-time",
+    "x-amz-object-lock-",
+    "x-amz-rename-",
+];
 
 /// Whether the operation changes nothing.
 pub(super) fn is_read(operation: &str) -> bool {
@@ -103,34 +93,24 @@ fn parameters_of(operation: &str) -> &'static [&'static str] {
     }
 }
 
-/// Whether a write can ignore the parameter `x-amz-{name}`.
-fn can_ignore(name: &str, value: &str) -> bool {
-    match name {
-        "acl" => matches!(value, "private" | "bucket-owner-full-control"),
-        "storage-class" => value == "STANDARD",
-        // SDKs that presign without a body add the checksum of no bytes.
-        "checksum-crc32" => value == "AAAAAA==",
-        _ => PRESIGNED.iter().any(|known| name.starts_with(known)),
-    }
-}
-
 fn accepts(operation: &str, name: &str, value: &str, headers: &HeaderMap) -> bool {
     // The AWS SDKs name the operation that they mean.
     if name == "x-id" {
         return value == operation;
     }
     let lowercase = name.to_ascii_lowercase();
+    if query::is_header(&lowercase) {
+        return true;
+    }
     if let Some(rest) = lowercase.strip_prefix("x-amz-") {
         let repeats_header = headers
             .get(&lowercase)
             .is_some_and(|header| header == value);
-        return is_read(operation) || repeats_header || can_ignore(rest, value);
+        let can_ignore = PRESIGNED.iter().any(|known| rest.starts_with(known));
+        return is_read(operation) || repeats_header || can_ignore;
     }
     // S3 leaves the other `x-` parameters to applications, which mark their requests with them.
-    if name.starts_with("x-")
-        || name.starts_with("response-")
-        || PRESIGNED_HEADERS.contains(&lowercase.as_str())
-    {
+    if name.starts_with("x-") || name.starts_with("response-") || lowercase == "content-length" {
         return true;
     }
     // A parameter that selects an operation is a word without a value. Reads tolerate all others,

@@ -44,6 +44,15 @@ fn hasher(name: &str) -> ChecksumHasher {
     }
 }
 
+/// Errors: `InvalidRequest`.
+pub(super) fn hasher_for(algorithm: &ChecksumAlgorithm) -> S3Result<ChecksumHasher> {
+    let name = algorithm.as_str().to_lowercase();
+    let is_known = NAMES.contains(&&name[..]);
+    is_known
+        .then(|| hasher(&name))
+        .ok_or_else(|| unknown(&name))
+}
+
 fn unknown(name: &str) -> S3Error {
     s3_error!(
         InvalidRequest,
@@ -209,6 +218,14 @@ pub(super) fn to_line(mut sums: Checksum) -> String {
         Some(format!("{name}:{sum}"))
     });
     sums.collect::<Vec<_>>().join(" ")
+}
+
+/// An object's `line` with `sum` in the place of its checksum.
+pub(super) fn replace(line: &str, sum: &str) -> String {
+    let others = line
+        .split_whitespace()
+        .filter(|it| algorithms(it).is_none());
+    Vec::from_iter(std::iter::once(sum).chain(others)).join(" ")
 }
 
 /// What [`to_line`] wrote.

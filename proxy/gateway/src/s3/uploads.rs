@@ -6,7 +6,7 @@ use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use super::body::sent;
 use super::conditions::{Reading, Writing};
 use super::content::number;
-use super::errors::refusal;
+use super::errors::{refusal, refusal_for, with_fields};
 use super::headers::{etag, given, time};
 use super::sums::{self, joined, with_sums};
 use super::{Answer, Answers, buckets, http_status, object_parts};
@@ -42,7 +42,10 @@ impl Answers {
     }
 
     async fn upload(&self, bucket: &str, key: &str, id: &str) -> S3Result<Upload> {
-        self.objects.upload(bucket, key, id).await.map_err(refusal)
+        match self.objects.upload(bucket, key, id).await {
+            Err(error @ Error::NoUpload) => Err(with_fields(refusal(error), &[("UploadId", id)])),
+            found => found.map_err(|error| refusal_for(error, bucket, key)),
+        }
     }
 
     pub(super) async fn part(
@@ -66,16 +69,11 @@ impl Answers {
 
     pub(super) async fn part_copy(
         &self,
-        mut ask: UploadPartCopyInput,
+        request: S3Request<UploadPartCopyInput>,
     ) -> Answer<UploadPartCopyOutput> {
+        let (ask, reading) = (request.input, Reading::of_source(&request.headers)?);
         let number = number(ask.part_number)?;
         let upload = self.upload(&ask.bucket, &ask.key, &ask.upload_id).await?;
-        let reading = Reading {
-            if_match: ask.copy_source_if_match.take(),
-            if_none_match: ask.copy_source_if_none_match.take(),
-            if_modified_since: ask.copy_source_if_modified_since.take(),
-            if_unmodified_since: ask.copy_source_if_unmodified_since.take(),
-        };
         let (source, ..) = self.source(&ask.copy_source, reading).await?;
         let range = match &ask.copy_source_range {
             None => 0..source.attr.size,
@@ -95,17 +93,25 @@ impl Answers {
                 }
             }
         };
+        // The checksum of the object is made of those of its parts.
+        let line = match joined::shown(&upload.sum).0 {
+            Some(algorithm) => self.checksum(&source, range.clone(), &algorithm).await?,
+            None => String::new(),
+        };
         let copied = self
             .objects
-            .copy_part(&upload, number, &source, range)
+            .copy_part_with_sums(&upload, number, (&source, range), &line)
             .await
             .map_err(refusal)?;
+        let sums = sums::from_line(&line);
         Ok(S3Response::new(UploadPartCopyOutput {
-            copy_part_result: Some(CopyPartResult {
-                e_tag: etag(&copied),
-                last_modified: Some(time(source.attr.mtime)),
-                ..CopyPartResult::default()
-            }),
+            copy_part_result: Some(with_sums!(
+                CopyPartResult {
+                    e_tag: etag(&copied.etag),
+                    last_modified: Some(time(copied.attr.mtime)),
+                },
+                sums
+            )),
             ..UploadPartCopyOutput::default()
         }))
     }
@@ -155,6 +161,7 @@ impl Answers {
         request: S3Request<CompleteMultipartUploadInput>,
     ) -> Answer<CompleteMultipartUploadOutput> {
         let writing = Writing::of(&request.headers)?;
+        let location = super::url(&request);
         let mut ask = request.input;
         let wanted = ask
             .multipart_upload
@@ -179,7 +186,7 @@ impl Answers {
             return Err(s3_error!(InvalidPartOrder));
         }
         let error = match self.join_parts(&ask, &wanted, of_each, &writing).await {
-            Ok(made) => return Ok(completed(ask, &made)),
+            Ok(made) => return Ok(completed(ask, location, &made)),
             Err(error) => error,
         };
         // Another request may have completed the upload, before or during this one. Whatever that
@@ -198,7 +205,7 @@ impl Answers {
         }
         let etag = parts::joined_etag(wanted.iter().map(|(_, etag)| &etag[..]));
         match self.objects.find(&ask.bucket, &ask.key).await {
-            Ok(there) if there.etag == etag => Ok(completed(ask, &there)),
+            Ok(there) if there.etag == etag => Ok(completed(ask, location, &there)),
             Ok(_) | Err(Error::NotFound) => Err(refusal(Error::NoUpload)),
             Err(error) => Err(refusal(error)),
         }
@@ -336,14 +343,14 @@ impl Answers {
         Ok(S3Response::new(ListMultipartUploadsOutput {
             bucket: Some(ask.bucket),
             common_prefixes: Some(prefixes.into_iter().map(prefix_of).collect()),
-            delimiter: ask.delimiter,
+            delimiter: ask.delimiter.map(write),
             encoding_type: ask.encoding_type,
             is_truncated: Some(more),
             key_marker: Some(write(marker.0)),
             max_uploads: i32::try_from(max).ok(),
             next_key_marker: Some(write(next.0)),
             next_upload_id_marker: Some(next.1),
-            prefix: ask.prefix,
+            prefix: ask.prefix.map(write),
             upload_id_marker: Some(marker.1.unwrap_or_default()),
             uploads: Some(uploads),
             ..ListMultipartUploadsOutput::default()
@@ -353,13 +360,14 @@ impl Answers {
 
 fn completed(
     ask: CompleteMultipartUploadInput,
+    location: String,
     object: &Object,
 ) -> S3Response<CompleteMultipartUploadOutput> {
     let sums = sums::from_line(&object.sums);
     S3Response::new(with_sums!(
         CompleteMultipartUploadOutput {
             checksum_type: sums.checksum_type.clone(),
-            location: Some(format!("/{}/{}", ask.bucket, escape(&ask.key))),
+            location: Some(location),
             bucket: Some(ask.bucket),
             e_tag: etag(&object.etag),
             key: Some(ask.key),

@@ -10,11 +10,12 @@ use heliofs_proto::v1::FileKind;
 
 use super::accounts::with;
 use super::containers::{DIRECTORY, content_type, guess};
-use super::formats::{http_time, parse_http_time, seconds, timestamp};
+use super::formats::{http_time, seconds, timestamp};
 use super::{Answer, Asking, Refusal, Swift, manifests, not_allowed};
 use crate::objects::body::BYTES_MAX;
 use crate::objects::name::{escape, unescape};
 use crate::objects::{Condition, Error, New, Object};
+use crate::validators;
 
 /// Headers that an object keeps beside its metadata, and how S3's side of the gateway calls them.
 const KEPT: [(&str, &str); 4] = [
@@ -201,12 +202,9 @@ impl Swift {
             let short = name.strip_prefix("meta.")?;
             Some((format!("x-object-meta-{short}"), text(name)?))
         }));
-        let names = |list: &str| {
-            list.split(',')
-                .any(|etag| matches!(plain(etag), "*") || plain(etag) == object.etag)
-        };
+        let names = |list: &str| validators::lists(list, &object.etag);
         let changed = seconds(object.attr.mtime);
-        let time = |name: &str| asking.header(name).and_then(parse_http_time);
+        let time = |name: &str| asking.header(name).and_then(validators::parse_date);
         let status = if asking.header("if-match").is_some_and(|list| !names(list))
             || time("if-unmodified-since").is_some_and(|since| changed > since)
         {

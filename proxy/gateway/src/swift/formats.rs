@@ -154,13 +154,6 @@ pub(super) fn http_time(nanos: i64) -> String {
         .to_string()
 }
 
-/// Seconds since 1970 of a header's time, in any of the forms that HTTP knows.
-pub(super) fn parse_http_time(text: &str) -> Option<i64> {
-    let time = httpdate::parse_http_date(text).ok()?;
-    let since = time.duration_since(std::time::UNIX_EPOCH).ok()?;
-    i64::try_from(since.as_secs()).ok()
-}
-
 /// `X-Timestamp`.
 pub(super) fn timestamp(nanos: i64) -> String {
     format!(
@@ -180,7 +173,10 @@ mod tests {
         assert_eq!(list_time(time), "2026-11-22T07:00:00.123456");
         assert_eq!(http_time(time), "Sun, 22 Nov 2026 07:00:01 GMT");
         assert_eq!(timestamp(time), "1795330800.12345");
-        assert_eq!(parse_http_time(&http_time(time)), Some(1_795_330_801));
+        assert_eq!(
+            crate::validators::parse_date(&http_time(time)),
+            Some(1_795_330_801)
+        );
     }
 
     const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";

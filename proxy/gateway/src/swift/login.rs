@@ -54,23 +54,9 @@ impl Swift {
             return Err(wrong());
         }
         let token = token(name, &holder, now() + GOOD_FOR);
-        let host = asking
-            .header("host")
-            .or(uri.authority().map(|it| it.as_str()));
-        // Each proxy on the way appends its own, so the first one is the client's.
-        let forwarded = asking
-            .header("x-forwarded-proto")
-            .and_then(|it| it.split(',').next());
-        let scheme = forwarded
-            .map(str::trim)
-            .filter(|it| matches!(*it, "http" | "https"))
-            .unwrap_or(scheme);
         let mut response = StatusCode::OK.into_response();
-        let url = format!(
-            "{scheme}://{}/v1/{}",
-            host.unwrap_or_default(),
-            self.account
-        );
+        let origin = crate::door::origin(scheme, uri, &asking.headers);
+        let url = format!("{origin}/v1/{}", self.account);
         for (name, value) in [
             ("x-storage-url", &url[..]),
             ("x-auth-token", &token),

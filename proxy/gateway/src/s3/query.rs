@@ -1,0 +1,58 @@
+//! Headers that come in the query. SDKs move them there when they presign a URL, so that its holder
+//! need not send them. Every signature covers the whole query.
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use s3s::{S3Result, s3_error};
+
+use super::headers::STORED;
+use crate::objects::name::parameters;
+
+/// The prefixes of such headers, besides the stored ones.
+const HEADERS: [&str; 8] = [
+    "content-md5",
+    "x-amz-acl",
+    "x-amz-checksum-",
+    "x-amz-meta-",
+    "x-amz-metadata-directive",
+    "x-amz-object-attributes",
+    "x-amz-storage-class",
+    "x-amz-tagging",
+];
+
+/// Whether a parameter stands for the header of its lower-case `name`.
+pub(super) fn is_header(name: &str) -> bool {
+    STORED.contains(&name) || HEADERS.iter().any(|it| name.starts_with(it))
+}
+
+/// The names and values of the headers in a query.
+pub(super) fn headers(uri: &Uri) -> impl Iterator<Item = (String, String)> {
+    let all = parameters(uri.query().unwrap_or_default());
+    let all = all.map(|(name, value)| (name.to_ascii_lowercase(), value));
+    // SDKs that presign without a body add the checksum of no bytes.
+    let is_placeholder =
+        |name: &str, value: &str| (name, value) == ("x-amz-checksum-crc32", "AAAAAA==");
+    all.filter(move |(name, value)| is_header(name) && !is_placeholder(name, value))
+}
+
+/// Adds the headers in a query to those of its request. Errors: `InvalidArgument`.
+pub(super) fn merge(uri: &Uri, into: &mut HeaderMap) -> S3Result<()> {
+    for (name, value) in headers(uri) {
+        let invalid = || {
+            s3_error!(
+                InvalidArgument,
+                "the parameter {name:?} is not a valid header"
+            )
+        };
+        let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
+        let header = HeaderName::try_from(&name).map_err(|_| invalid())?;
+        // The holder of a URL may add standard headers, but must not replace what was signed.
+        let former = into.insert(header, value.clone());
+        if name.starts_with("x-amz-") && former.is_some_and(|it| it != value) {
+            return Err(s3_error!(
+                InvalidArgument,
+                "the request has two values for {name}"
+            ));
+        }
+    }
+    Ok(())
+}
