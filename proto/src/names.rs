@@ -12,8 +12,8 @@ pub const UPLOADS: &str = ".heliofs-uploads";
 /// The prefix of an unfinished snapshot or clone.
 pub const CLONE_PREFIX: &str = ".heliofs-clone-";
 
-/// The same, if the inode number of the copy's segment keeper follows. Without that file, the copy
-/// was interrupted.
+/// The same, if the inode number of the copy's segment keeper and a hyphen follow. Without that
+/// file, the copy was interrupted.
 #[doc(hidden)]
 pub const KEPT_CLONE_PREFIX: &str = ".heliofs-clone-of-";
 

@@ -259,3 +259,20 @@ fn the_changelog_tells_a_rejected_removal_from_a_successful_one_after_a_restart_
         cluster.start_node(0);
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_directory_token_sees_no_outcomes_outside_its_directory() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let ann = support::token::token(&cluster, "ann", &["vol", "--directory", "/ann"]);
+    let (mount, url) = (cluster.mount("vol"), cluster.volume_url("vol"));
+    for name in ["ann/tree", "bob/tree"] {
+        fs::create_dir_all(mount.join(name).join("inner")).unwrap();
+        fs::remove_dir(mount.join(name)).unwrap_err();
+    }
+    let mut changelog = Command::new(HELIOFS);
+    changelog.args(["changelog", &url, "--token-file"]).arg(ann);
+    let log = support::cluster::run(&mut changelog).success().out;
+    assert_eq!(log.matches("not-empty").count(), 1, "{log}");
+}

@@ -278,4 +278,11 @@ fn turning_the_trash_off_empties_it_and_spares_other_names() {
     wait_for("free space", Duration::from_secs(60), || {
         (cluster.volume("tidy")["used_bytes"] == 0).then_some(())
     });
+    // Now this is somebody's copy of another trash.
+    fs::create_dir(mount.join(".trash/2026-11-22-07")).unwrap();
+    cluster
+        .run(&["config", &url, "--trash-days", "0"])
+        .success();
+    assert!(mount.join(".trash/2026-11-22-07").exists());
+    cluster.run(&["rmr", &url, "/.trash"]).success();
 }

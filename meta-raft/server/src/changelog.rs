@@ -1,5 +1,6 @@
 //! The changelog: the Raft log projected to one volume's commands, with positions and effective times, from any replica.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -172,6 +173,35 @@ impl ChangelogService {
             .filter(|place| purged.is_none_or(|purged| place.index > purged))
             .ok_or_else(|| trimmed(after))
     }
+}
+
+/// Leaves what a token for one directory may see. An outcome stays only with its whole command,
+/// unless it says that the visible part took effect.
+fn confine(
+    confined: &Confined,
+    entries: &mut [v1::ChangelogEntry],
+    outcomes: &mut Vec<v1::CommandOutcome>,
+) {
+    let changes = |entry: &v1::ChangelogEntry| match entry.command.as_ref()?.op.as_ref()? {
+        v1::command::Op::Batch(batch) => Some(batch.changes.len()),
+        _ => Some(1),
+    };
+    let mut is_whole = BTreeMap::new();
+    for entry in entries {
+        let before = changes(entry);
+        confined.recount(entry);
+        if let Some(after) = changes(entry) {
+            is_whole.insert(
+                entry.position.unwrap_or_default().seq,
+                before == Some(after),
+            );
+        }
+    }
+    outcomes.retain(|it| {
+        is_whole
+            .get(&it.seq)
+            .is_some_and(|whole| *whole || it.error == 0)
+    });
 }
 
 /// Sends a volume's records until all are sent or nobody listens; `opened` is called when it is certain which. Blocks.
@@ -506,17 +536,18 @@ impl Follower {
             let ready = self.in_bucket(&found.entries).await?;
             let rest = found.entries.split_off(ready.min(FRAME_ENTRIES_MAX));
             let mut entries = std::mem::replace(&mut found.entries, rest);
-            if let Some(confined) = &self.confined {
-                entries.iter_mut().for_each(|entry| confined.recount(entry));
-            }
             let last = entries
                 .last()
                 .and_then(|it| it.position)
                 .unwrap_or_default();
             let sent = outcomes.partition_point(|it| it.seq <= last.seq);
+            let mut outcomes = outcomes.drain(..sent).collect();
+            if let Some(confined) = &self.confined {
+                confine(confined, &mut entries, &mut outcomes);
+            }
             let frame = v1::ChangelogFrame {
                 entries,
-                outcomes: outcomes.drain(..sent).collect(),
+                outcomes,
                 // With the last entries: what they are of comes before.
                 digests: match found.entries.is_empty() {
                     true => std::mem::take(&mut found.digests),

@@ -210,7 +210,7 @@ pub async fn configure(
     } else {
         volume
     };
-    if options.trash_days == Some(0) && volume.mirror.is_none() {
+    if before.trash_days > 0 && settings.trash_days == 0 {
         trash::empty(target, progress).await?;
     }
     if let Some(moving) = moving {

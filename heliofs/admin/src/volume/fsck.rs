@@ -6,6 +6,7 @@
 
 mod findings;
 mod metadata;
+mod names;
 mod objects;
 mod repair;
 

@@ -145,6 +145,13 @@ async fn take(
     let session = target.session(false).await?;
     let outcome = async {
         let inside = source(&session, directory).await?;
+        // A series is known by the text of its path.
+        if keep.is_some() && inside.relative().to_str().is_none() {
+            return Err(
+                Error::usage("only snapshots of a path in UTF-8 can be rotated")
+                    .hint("rename the directory, or leave out --keep"),
+            );
+        }
         let marks = Marks {
             source: inside.to_string(),
             is_rotated: keep.is_some(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -174,4 +175,87 @@ fn rotation_removes_only_the_oldest_rotated_snapshots_of_its_directory() {
         .json();
     let listed = Vec::from_iter(listed.as_array().unwrap().iter().map(|it| &it["name"]));
     assert_eq!(listed, ["by-hand", "other", &names[3], &names[4]]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn attributes_that_changed_before_a_dump_are_in_the_next_snapshot() {
+    let (mut first, second) = (
+        Cluster::with_dirs(1, |_, _| None, &[]),
+        Cluster::with_dirs(1, |_, _| None, &[]),
+    );
+    first.format_file("vol", &["--no-backup"]);
+    let mount = first.mount("vol");
+    let set = |value: &[u8]| {
+        let flags = rustix::fs::XattrFlags::empty();
+        rustix::fs::setxattr(mount.join("file"), "user.a", value, flags).unwrap();
+    };
+    fs::write(mount.join("file"), "same").unwrap();
+    set(b"old");
+    snapshot(&first, &mount.path, &["--name", "before"]);
+    set(b"new");
+    mount.unmount();
+    let dump = first.directory.join("dump");
+    let dump = dump.to_str().unwrap();
+    first
+        .run(&["dump", &first.volume_url("vol"), dump])
+        .success();
+    first.kill_node(0);
+    second
+        .run(&[
+            "load",
+            &second.volume_url("vol"),
+            dump,
+            "--i-know-the-source-is-dead",
+        ])
+        .success();
+    let mount = second.mount("vol");
+    snapshot(&second, &mount.path, &["--name", "after"]);
+    let mut value = [0; 3];
+    rustix::fs::getxattr(mount.join(".snapshots/after/file"), "user.a", &mut value).unwrap();
+    assert_eq!(&value, b"new");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn fsck_names_each_snapshot_that_has_a_damaged_file() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &["--no-backup"]);
+    let (mount, url) = (cluster.mount("vol"), cluster.volume_url("vol"));
+    fs::write(mount.join("large"), noise(2 << 20, 1)).unwrap();
+    for name in ["a", "b", "c"] {
+        snapshot(&cluster, &mount.path, &["--name", name]);
+    }
+    cluster.run(&["snapshot", "rm", &url, "c"]).success();
+    mount.unmount();
+    let bucket = cluster.directory.join("bucket");
+    run(Command::new("find")
+        .arg(bucket)
+        .args(["-type", "f", "-size", "+1M", "-delete"]))
+    .success();
+    let report = cluster
+        .run(&["fsck", &url, "--level", "exists", "--json"])
+        .json();
+    let paths = ["/large", "/.snapshots/a/large", "/.snapshots/b/large"];
+    assert_eq!(report["damages"][0]["files"], serde_json::json!(paths));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_path_that_is_not_text_has_no_series() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let mount = cluster.mount("vol");
+    let directory = mount.join(std::ffi::OsStr::from_bytes(b"m\xfcller"));
+    fs::create_dir(&directory).unwrap();
+    let link = cluster.directory.join("link");
+    symlink(directory, &link).unwrap();
+    let create = [
+        "snapshot",
+        "create",
+        &format!("{}/.", link.display()),
+        "--keep",
+        "1",
+    ];
+    cluster.run(&create).failure(2, "UTF-8");
 }

@@ -17,7 +17,7 @@ use crate::inline;
 use crate::keys::{self, Tag};
 use crate::limits::{
     CORE_LEVEL_SHARED_FILES, CORE_LEVEL_SMALL_DATA, EXTENTS_PER_COPY, IN_PLACE_RECORDS_MAX,
-    INODES_PER_COMMAND,
+    INODES_PER_COMMAND, XATTRS_PER_INODE_MAX,
 };
 use crate::records::{ExtentRecord, InodeRecord, NameRecord, Record, SNAPSHOT, Version};
 use crate::txn::{OpError, OpResult, Txn};
@@ -226,7 +226,27 @@ fn shareable<V: View>(
             && it.nlink < LINKS_MAX
             && it.enclosure == directory.enclosure
     };
-    Ok(copy.filter(fits).map(|it| (earlier.ino, it)))
+    let Some(copy) = copy.filter(fits) else {
+        return Ok(None);
+    };
+    // A dump does not say when an inode's attributes have last changed.
+    let is_equal = xattrs(txn, earlier.ino, &copy)? == xattrs(txn, ino, original)?;
+    Ok(is_equal.then_some((earlier.ino, copy)))
+}
+
+/// The names and values of the extended attributes that programs see.
+fn xattrs<V: View>(
+    txn: &Txn<V>,
+    ino: Ino,
+    inode: &InodeRecord,
+) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
+    if !inode.has(AttrFlag::Xattr) {
+        return Ok(Vec::new());
+    }
+    let (from, to) = keys::number_range(txn.volume, Tag::Xattr, ino.0);
+    let records = txn.scan(&from, &to, XATTRS_PER_INODE_MAX + 1)?.into_iter();
+    let named = records.map(|(key, value)| (keys::name_of(&key), value));
+    Ok(named.filter(|it| super::object::is_shown(&it.0)).collect())
 }
 
 /// Reads at most one extent and one extended attribute more than can be copied.

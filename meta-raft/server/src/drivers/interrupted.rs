@@ -66,8 +66,10 @@ fn interrupted(view: &impl View, volume: VolumeId) -> Result<Vec<v1::RemoveTree>
     let hidden = view.scan(&key("0"), &key(":"), NAMES_MAX)?;
     let keepers = query::segments::keepers(view, volume)?;
     let has_ended = |name: &Bytes| {
-        let number = std::str::from_utf8(&name[KEPT_CLONE_PREFIX.len()..]).ok();
-        let keeper = number.and_then(|it| it.parse().ok()).map(Ino);
+        let rest = std::str::from_utf8(&name[KEPT_CLONE_PREFIX.len()..]).ok();
+        let keeper = rest
+            .and_then(|it| it.split_once('-')?.0.parse().ok())
+            .map(Ino);
         keeper.is_some_and(|it| !keepers.contains(&it))
     };
     let names = hidden.iter().map(|(key, _)| keys::name_of(key));

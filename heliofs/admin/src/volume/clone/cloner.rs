@@ -271,9 +271,11 @@ impl<'a> Cloner<'a> {
         (parent, name): (u64, &Bytes),
         keeper: Option<u64>,
     ) -> Result<bool> {
+        // Nobody else has this name, so it can be removed after any failure.
+        let random = units::random_hex();
         let hidden = Bytes::from(match keeper {
-            Some(keeper) => format!("{KEPT_CLONE_PREFIX}{keeper}"),
-            None => format!("{CLONE_PREFIX}{}", units::random_hex()),
+            Some(keeper) => format!("{KEPT_CLONE_PREFIX}{keeper}-{random}"),
+            None => format!("{CLONE_PREFIX}{random}"),
         });
         let outcome = async {
             let copied = tree.run(top, parent, &hidden);

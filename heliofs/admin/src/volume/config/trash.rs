@@ -1,7 +1,7 @@
-//! Empties the trash of a volume that has been told to keep none.
+//! Empties a trash that has just been turned off.
 //!
-//! The leader does not do this by itself. Without a trash, `/.trash` is an ordinary name, and may be
-//! somebody's copy of another file system's.
+//! Nothing does this later. Without a trash, `/.trash` is an ordinary name, and may be somebody's
+//! copy of another file system's.
 
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
@@ -20,7 +20,7 @@ pub(super) async fn empty(target: &Target, progress: &dyn Progress) -> Result<()
     let removed = remove_hours(&session).await;
     session.detach().await;
     let removed = removed.map_err(|error| {
-        error.hint("the trash is turned off but not empty, so repeat the command")
+        error.hint("the trash is turned off but not empty; `heliofs rmr META-URL /.trash` removes the rest")
     })?;
     if removed > 0 {
         progress.note("the trash was emptied, and its space is freed in the background");

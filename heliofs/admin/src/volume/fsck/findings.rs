@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use heliofs_proto::ids::{Ino, SegmentId};
+use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1;
 use heliofs_sdk::Result;
 use meta_client::Session;
@@ -117,23 +117,32 @@ pub(super) struct Findings {
 impl Findings {
     /// Looks up the paths of the affected files. `volume` is the volume's prefix in the bucket.
     pub(super) async fn into_report(self, session: &Session, volume: &str) -> Result<FsckReport> {
+        let inos_of = |segment: u64| -> BTreeSet<u64> {
+            let users = self.users.get(&segment).into_iter().flatten();
+            users.map(|(ino, _)| *ino).collect()
+        };
+        let shown = self
+            .damages
+            .iter()
+            .flat_map(|it| inos_of(it.id).into_iter().take(FILES_SHOWN));
+        let paths = super::names::paths(session, shown.collect()).await?;
         let mut damages = Vec::new();
         for damage in self.damages {
-            let users = self.users.get(&damage.id).map_or(&[][..], Vec::as_slice);
-            let inos: BTreeSet<u64> = users.iter().map(|(ino, _)| *ino).collect();
-            let mut files = Vec::new();
+            let (inos, mut files) = (inos_of(damage.id), Vec::new());
             for ino in inos.iter().take(FILES_SHOWN) {
-                let path = session.path_of(Ino(*ino)).await?;
-                files.push(path.unwrap_or_else(|| format!("inode {ino}, which has no name")));
+                let unnamed = || vec![format!("inode {ino}, which has no name")];
+                files.extend(paths.get(ino).cloned().unwrap_or_else(unnamed));
             }
+            let files_total = (files.len() + inos.len().saturating_sub(FILES_SHOWN)) as u64;
+            files.truncate(FILES_SHOWN);
             let segment = SegmentId(damage.id);
             damages.push(Damage {
                 segment,
                 object: format!("{volume}/{}", segment.object_name()),
                 what: damage.what,
                 files,
-                files_total: inos.len() as u64,
-                repaired: users.is_empty(),
+                files_total,
+                repaired: inos.is_empty(),
             });
         }
         Ok(FsckReport {
