@@ -12,6 +12,7 @@ import warnings
 import weakref
 from typing import IO, TYPE_CHECKING, Any, ClassVar
 
+from ._claims import Claim
 from ._native import OnDrop, Sink, Source
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ def _reopen(fs: Any, path: str, ino: int, position: int) -> Reader:
 
 
 class Dropped:
-    """A file that was dropped without `close`. `rest` is its buffer, or None if it is discarded."""
+    """A file that was dropped without `close`. `rest` is its buffer, or None after a failed write."""
 
     # The program is ending because of Ctrl-C.
     is_interrupted = False
@@ -103,7 +104,10 @@ class Dropped:
     _on_drop = OnDrop
     _is_finalizing = staticmethod(sys.is_finalizing)
 
-    def __init__(self, path: str, mode: str, sink: Sink, rest: bytearray | None) -> None:
+    def __init__(
+        self, path: str, mode: str, sink: Sink, claim: Claim, rest: bytearray | None
+    ) -> None:
+        self._claim = claim
         self._path = path
         self._mode = mode
         self._sink = sink
@@ -114,17 +118,35 @@ class Dropped:
         return self._on_drop(self._finish)
 
     def _finish(self, is_raising: bool) -> None:
-        if self._rest is None or (is_raising and self._mode != "ab"):
-            # Otherwise the extension module reports it.
-            if not self._is_finalizing():
-                self._sink.settle()
-                _warn(self._path, "was never closed, so its unflushed writes are discarded")
+        may_replace = self._claim.is_valid and not is_raising
+        self._claim.release()
+        if self._rest is None or not (may_replace or self._mode == "ab"):
+            self._report("was never closed, so its unflushed writes are discarded")
         elif self._mode == "ab" and self.is_interrupted:
             self._sink.settle()
             _flush_promptly(self._path, self._sink, self._rest)
         else:
-            self._sink.write(self._rest)
-            self._sink.commit(self._mode == "xb")
+            self._store(self._rest)
+
+    def _store(self, rest: bytearray) -> None:
+        # Libraries drop a file that they have just opened if they reject another argument.
+        is_empty = self._mode == "wb" and not self._claim.has_data
+        self._sink.write(rest)
+        try:
+            self._sink.commit(self._mode == "xb" or is_empty)
+        except FileExistsError:
+            if not is_empty:
+                raise
+            self._report("was neither written nor closed, so it is discarded")
+        else:
+            if self._mode != "ab":
+                self._claim.supersede_earlier()
+
+    def _report(self, message: str) -> None:
+        # Otherwise the extension module reports it.
+        if not self._is_finalizing():
+            self._sink.settle()
+            _warn(self._path, message)
 
 
 class Writer(io.RawIOBase):
@@ -153,7 +175,9 @@ class Writer(io.RawIOBase):
         # An interactive interpreter goes on after an uncaught exception.
         self._uncaught_at_open = _uncaught()
         self._is_incomplete = False
-        self._stores_if_dropped = autocommit and not discard_dropped
+        self._claim = Claim(path)
+        if discard_dropped or not autocommit:
+            self._claim.release()
         self._on_drop: OnDrop | None = None
         self._is_wrapper_dropped = False
         self._all.add(self)
@@ -164,7 +188,7 @@ class Writer(io.RawIOBase):
         Dropped.is_interrupted = isinstance(_uncaught(), KeyboardInterrupt)
         for file in list(cls._all):
             if _uncaught() is not file._uncaught_at_open:
-                file._stores_if_dropped = False
+                file._claim.release()
 
     @classmethod
     def any_is_open(cls) -> bool:
@@ -207,6 +231,7 @@ class Writer(io.RawIOBase):
                 for start in range(0, len(view), self._piece):
                     sink.write(view[start : start + self._piece])
             self._position += len(view)
+            self._claim.has_data = True
             self._is_incomplete = False
         return len(view)
 
@@ -245,6 +270,8 @@ class Writer(io.RawIOBase):
                     raise ValueError(f"close helio://{self.path} before its transaction ends")
                 self._drain(self._usable())
                 self._usable().commit(self.mode == "xb")
+                if self.mode != "ab":
+                    self._claim.supersede_earlier()
             finally:
                 self.discard()
 
@@ -253,6 +280,7 @@ class Writer(io.RawIOBase):
         if self._sink is not None:
             self._sink.settle()
         self._sink = None
+        self._claim.release()
         self._exception_at_open = self._uncaught_at_open = None
         if self._on_drop is not None:
             self._on_drop.cancel()
@@ -296,10 +324,11 @@ class Writer(io.RawIOBase):
     def __del__(self) -> None:
         if self._sink is None or self._process != self._getpid():
             return
-        is_whole = self._stores_if_dropped and self._exception() is None
-        is_stored = not self._is_incomplete and (self.mode == "ab" or is_whole)
-        rest = self._buffer if is_stored else None
-        self._on_drop = self._dropped_type(self.path, self.mode, self._sink, rest).when_freed()
+        if self._exception() is not None:
+            self._claim.release()
+        rest = None if self._is_incomplete else self._buffer
+        dropped = self._dropped_type(self.path, self.mode, self._sink, self._claim, rest)
+        self._on_drop = dropped.when_freed()
 
 
 def _uncaught() -> object:

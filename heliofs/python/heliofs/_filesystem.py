@@ -15,6 +15,7 @@ from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.compression import compr
 from fsspec.core import get_compression
 
+from ._claims import Claim
 from ._clients import CLIENTS
 from ._files import CompressingWriter, Reader, Writer
 from ._move import Place, copy_file, move
@@ -57,6 +58,11 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         volume = "/".join(parts[:count])
         client = CLIENTS.get(volume, self._key, lambda: self._connect(volume))
         return Place(client, "/" + "/".join(parts[count:]))
+
+    def _locate_to_replace(self, path: str) -> Place:
+        """Like `_locate`, for a path whose earlier, unclosed files must not be stored any more."""
+        Claim.supersede(self._strip_protocol(path))
+        return self._locate(path)
 
     def _connect(self, volume: str) -> Volume:
         try:
@@ -192,7 +198,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         client.remove_dir(inner)
 
     def rm_file(self, path: str) -> None:
-        client, inner = self._locate(path)
+        client, inner = self._locate_to_replace(path)
         client.remove_file(inner)
 
     def rm(
@@ -206,7 +212,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         for each in reversed(paths):
             if not links.isdisjoint(_ancestors(each)):
                 continue
-            client, inner = self._locate(each)
+            client, inner = self._locate_to_replace(each)
             if not recursive or client.lstat(inner)["type"] != "directory":
                 client.remove_file(inner)
             elif maxdepth is None:
@@ -278,7 +284,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         old = self._locate(source)
         # Without a source, the target's parents must not be created.
         if old.client.lstat(old.path)["type"] != "directory" or maxdepth is None:
-            move(old, self._locate(target))
+            move(old, self._locate_to_replace(target))
             return
         found = self.find(source, maxdepth, withdirs=True, detail=True, follow_links=False)
         for name, info in found.items():
@@ -299,7 +305,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 with self.open(path2, "wb") as file:
                     self.get_file(path1, file)
             else:
-                copy_file(source, target)
+                copy_file(source, self._locate_to_replace(path2))
         except FileNotFoundError as error:
             if not self.exists(path1):
                 raise
@@ -459,7 +465,8 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 with self.open(name, _file_mode(mode)) as file:
                     file.write(data)
             else:
-                client, inner = self._locate(name)
+                locate = self._locate if mode == "create" else self._locate_to_replace
+                client, inner = locate(name)
                 batches[client].append(
                     (inner, data if isinstance(data, bytes) else bytes(memoryview(data)))
                 )

@@ -40,6 +40,7 @@ STORING = {
         """,
     ),
     "gzip in one line": ("gzip", 'gzip.open(fs.open(url, "wb"), "wb").write(b"new")'),
+    "reopened": (None, 'for it in "old", "new": f = fs.open(url, "w"); f.write(it)'),
     "local variable": (None, 'def save(): f = fs.open(url, "w"); f.write("new")\nsave()'),
     "global variable": (None, 'f = fs.open(url, "w"); f.write("new")'),
     "global with a function": (
@@ -85,7 +86,26 @@ STORING = {
     ),
 }
 
+# The file of the failed attempt is freed last.
+RETRY = """
+    def fail(): f = fs.open(url, "w"); f.write("half"); 1 / 0
+    try: fail()
+    except Exception as error: last = error
+    fs.pipe(url + "2", b"old")
+    {}
+    del last
+    """
+
 FAILING = {
+    "never written": """
+        with contextlib.suppress(LookupError), fsspec.open(url, "w", encoding="utf-88"): pass
+        """,
+    "retried with open": RETRY.format('with fs.open(url, "w") as f: f.write("old")'),
+    "retried without close": RETRY.format('fs.open(url, "w").write("old")'),
+    "retried with pipe": RETRY.format('fs.pipe(url, b"old")'),
+    "retried with mv": RETRY.format('fs.mv(url + "2", url)'),
+    "retried with copy": RETRY.format('fs.copy(url + "2", url)'),
+    "removed": RETRY.format("fs.rm(url)") + 'fs.pipe(url, b"old", "create")',
     "gzip": 'with gzip.open(fs.open(url, "wb"), "wb") as f: f.write(b"half"); 1 / 0',
     "exit": 'with gzip.open(fs.open(url, "wb"), "wb") as f: f.write(b"half"); sys.exit()',
     "argument": 'fs.open(url, "wb").write(1 / 0)',
@@ -107,6 +127,9 @@ FAILING = {
 
 # The package sees no failure in these, so only `discard_dropped` keeps the former file.
 UNSEEN = {
+    "C function through gzip": """
+        pickle.dump([bytes(1 << 20), lambda: 0], gzip.open(fs.open(url, "wb"), "wb"))
+        """,
     "argument": 'json.dump([1], fs.open(url, "w"))',
     "never closed": 'f = fs.open(url, "w"); f.write("half")',
     "suppressed": 'with contextlib.suppress(TypeError): json.dump([1, fs], fs.open(url, "w"))',
