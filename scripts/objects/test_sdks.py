@@ -153,6 +153,12 @@ def test_copies_get_the_checksum_that_they_ask_for(bucket):
     s3.copy(source, **target, ExtraArgs={"ChecksumAlgorithm": "SHA256"})
     parts = b"".join(hashlib.sha256(it).digest() for it in (data[: 8 << 20], data[8 << 20 :]))
     assert s3.head_object(**target, ChecksumMode="ENABLED")["ChecksumSHA256"] == sha256(parts) + "-2"
+    # The checksums of its parts are of the former algorithm.
+    s3.copy_object(**target, CopySource=target, MetadataDirective="REPLACE", ChecksumAlgorithm="SHA1")
+    assert s3.get_object(**target, PartNumber=2)["Body"].read() == data[8 << 20 :]
+    (MOUNT / bucket / "source").write_bytes(b"by a program")
+    s3.copy_object(**target, CopySource=source, ChecksumAlgorithm="SHA256")
+    assert s3.head_object(**target, ChecksumMode="ENABLED")["ChecksumSHA256"] == sha256(b"by a program")
 
 
 def test_a_copy_ignores_no_date(bucket):

@@ -24,11 +24,11 @@ pub(super) const BY_DATE: [&str; 4] = [
     "x-amz-copy-source-if-unmodified-since",
 ];
 
-/// The value of a header. Several lines of it are one list.
+/// The value of a header. Several lines of it are one list, and an empty one is none.
 pub(super) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
     let lines = headers.get_all(name).into_iter();
     let lines = Vec::from_iter(lines.map(|it| String::from_utf8_lossy(it.as_bytes())));
-    (!lines.is_empty()).then(|| lines.join(","))
+    Some(lines.join(",")).filter(|it| !it.is_empty())
 }
 
 fn failed(condition: &str) -> S3Error {
@@ -66,6 +66,9 @@ impl Reading {
             if text(headers, name).is_some_and(|it| parse_date(&it).is_none()) {
                 return Err(s3_error!(InvalidArgument, "{name} must be an HTTP date"));
             }
+        }
+        for name in BY_ETAG.iter().filter(|it| it.starts_with(PREFIX)) {
+            etags(headers, name)?;
         }
         Ok(Self::with_prefix(headers, PREFIX))
     }
@@ -126,6 +129,16 @@ pub(super) fn is_etag(text: &str) -> bool {
     ETagCondition::parse_http_header(text.trim().as_bytes()).is_ok()
 }
 
+/// The list in a condition of a write. One that names nothing would let anything be overwritten.
+fn etags(headers: &HeaderMap, name: &str) -> S3Result<Option<String>> {
+    match text(headers, name) {
+        Some(list) if !list.split(',').all(is_etag) => {
+            Err(s3_error!(InvalidArgument, "{name} must be ETags or *"))
+        }
+        list => Ok(list),
+    }
+}
+
 /// What a request says of the object whose place it takes.
 pub(super) struct Writing {
     if_match: Option<String>,
@@ -139,16 +152,9 @@ impl Writing {
         {
             return Err(unsupported("time-based conditions on writes"));
         }
-        // A condition that names nothing would let `If-None-Match` overwrite anything.
-        let condition = |name: &str| match text(headers, name) {
-            Some(list) if !list.split(',').all(is_etag) => {
-                Err(s3_error!(InvalidArgument, "{name} must be ETags or *"))
-            }
-            list => Ok(list),
-        };
         Ok(Self {
-            if_match: condition("if-match")?,
-            if_none_match: condition("if-none-match")?,
+            if_match: etags(headers, "if-match")?,
+            if_none_match: etags(headers, "if-none-match")?,
         })
     }
 

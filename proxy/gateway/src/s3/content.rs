@@ -1,6 +1,7 @@
 //! Objects: put, copy, delete, attributes and tags.
 
 use futures::{StreamExt, TryStreamExt};
+use md5::{Digest, Md5};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
@@ -45,36 +46,49 @@ impl Answers {
         found.map_err(|error| refusal_for(error, bucket, key))
     }
 
-    /// Reads some bytes of an object to compute their checksum, as a line.
+    /// Reads some bytes of an object. Returns their checksum as a line, and their MD5.
     pub(super) async fn checksum(
         &self,
         object: &Object,
         range: std::ops::Range<u64>,
         algorithm: &ChecksumAlgorithm,
-    ) -> S3Result<String> {
-        let mut hasher = sums::hasher_for(algorithm)?;
+    ) -> S3Result<(String, String)> {
+        let (mut hasher, mut md5) = (sums::hasher_for(algorithm)?, Md5::new());
         if !range.is_empty() {
             let pieces = self.objects.read(object.clone(), range).await;
             let mut pieces = std::pin::pin!(pieces.map_err(refusal)?);
             while let Some(piece) = pieces.try_next().await.map_err(refusal)? {
                 hasher.update(&piece);
+                md5.update(&piece);
             }
         }
-        Ok(sums::to_line(hasher.finalize()))
+        Ok((
+            sums::to_line(hasher.finalize()),
+            hex::encode(md5.finalize()),
+        ))
     }
 
-    /// The checksums of a copy. Its source is read only for one that it does not have.
-    async fn sums_of_copy(
+    /// Describes the source of a copy with a checksum of `algorithm`, which may need all its bytes.
+    async fn add_checksum(
         &self,
-        source: &Object,
-        algorithm: Option<&ChecksumAlgorithm>,
-    ) -> S3Result<String> {
-        let known = sums::algorithms(&source.sums).unwrap_or_default();
-        let Some(algorithm) = algorithm.filter(|it| !known.contains(it)) else {
-            return Ok(source.sums.clone());
-        };
-        let sum = self.checksum(source, 0..source.attr.size, algorithm);
-        Ok(sums::replace(&source.sums, &sum.await?))
+        source: &mut Object,
+        algorithm: &ChecksumAlgorithm,
+    ) -> S3Result<()> {
+        if sums::algorithms(&source.sums).is_some_and(|it| it.contains(algorithm)) {
+            return Ok(());
+        }
+        let (sum, md5) = self
+            .checksum(source, 0..source.attr.size, algorithm)
+            .await?;
+        source.sums = sums::replace(&source.sums, &sum);
+        // Checksums are stored only beside an ETag that names the content.
+        if source.etag.ends_with("-0") {
+            source.etag = md5;
+        }
+        if let Some(of_parts) = source.meta.get_mut(object_parts::CHECKSUMS) {
+            of_parts.clear();
+        }
+        Ok(())
     }
 
     pub(super) async fn attributes(
@@ -183,7 +197,7 @@ impl Answers {
         let replaces = is_replaced(ask.metadata_directive.as_ref().map(|it| it.as_str()))?;
         let retags = is_replaced(ask.tagging_directive.as_ref().map(|it| it.as_str()))?;
         let given = given!(ask, &request.headers).keep()?;
-        let (source, from) = self.source(&ask.copy_source, reading).await?;
+        let (mut source, from) = self.source(&ask.copy_source, reading).await?;
         let is_itself = from == format!("{}/{}", ask.bucket, ask.key);
         if is_itself && !replaces {
             return Err(s3_error!(
@@ -191,10 +205,12 @@ impl Answers {
                 "copying an object onto itself requires x-amz-metadata-directive: REPLACE"
             ));
         }
-        let sums = self.sums_of_copy(&source, ask.checksum_algorithm.as_ref());
-        let sums = sums.await?;
+        if let Some(algorithm) = &ask.checksum_algorithm {
+            self.add_checksum(&mut source, algorithm).await?;
+        }
         let of_request = |name: &str| match name {
             "tags" => retags,
+            object_parts::CHECKSUMS => false,
             _ => replaces,
         };
         let kept = source
@@ -203,14 +219,10 @@ impl Answers {
             .into_iter()
             .filter(|(name, _)| !of_request(name));
         let given = given.into_iter().filter(|(name, _)| of_request(name));
-        let mut meta: Vec<_> = kept.chain(given).collect();
-        if sums != source.sums {
-            object_parts::forget_checksums(&mut meta);
-        }
         let allows = |there: Option<&Object>| writing.allows(there);
         let new = New {
-            meta,
-            sums,
+            meta: kept.chain(given).collect(),
+            sums: source.sums.clone(),
             only_if: writing.is_given().then_some(&allows),
         };
         let (bucket, key) = (&ask.bucket, &ask.key);

@@ -69,7 +69,10 @@ fn unparsable(headers: &HeaderMap) -> impl Iterator<Item = &'static str> {
                 (_, Err(_)) => true,
                 ("range", Ok(text)) => Range::parse(text).is_err(),
                 (name, Ok(text)) if name == "expires" || BY_DATE.contains(&name) => !is_date(text),
-                (name, Ok(text)) => BY_ETAG.contains(&name) && !is_etag(text),
+                (name, Ok(text)) => {
+                    BY_ETAG.contains(&name)
+                        && (!is_etag(text) || headers.get_all(name).iter().count() > 1)
+                }
             })
     })
 }
@@ -180,11 +183,10 @@ impl Detour {
         let headers = request.headers_mut();
         headers.remove("authorization");
         for name in unparsable(headers).collect::<Vec<_>>() {
-            verified.withheld.extend(
-                headers
-                    .remove(name)
-                    .map(|value| (axum::http::HeaderName::from_static(name), value)),
-            );
+            for value in headers.get_all(name) {
+                verified.withheld.append(name, value.clone());
+            }
+            headers.remove(name);
         }
         if let Some((bucket, header)) = unusual_source(headers) {
             verified.source_bucket = Some(bucket);

@@ -25,13 +25,6 @@ pub(super) fn checksums(sums: &str, parts: &[Part]) -> Option<Bytes> {
     (all.len() <= BYTES_MAX).then(|| all.into())
 }
 
-/// Empties [`CHECKSUMS`] in the attributes of a copy that has a checksum of another algorithm.
-pub(super) fn forget_checksums(meta: &mut [(String, Bytes)]) {
-    for (_, value) in meta.iter_mut().filter(|(name, _)| name == CHECKSUMS) {
-        value.clear();
-    }
-}
-
 /// The checksum of the part at `index` of `count`, with the type of the object's checksum.
 pub(super) fn checksum(object: &Object, index: usize, count: usize) -> Option<Checksum> {
     let mut sums = object.sums.split(' ');

@@ -99,8 +99,9 @@ fn accepts(operation: &str, name: &str, value: &str, headers: &HeaderMap) -> boo
         return value == operation;
     }
     let lowercase = name.to_ascii_lowercase();
+    // A form has fields for them, and no signature covers its query.
     if query::is_header(&lowercase) {
-        return true;
+        return operation != "PostObject";
     }
     if let Some(rest) = lowercase.strip_prefix("x-amz-") {
         let repeats_header = headers

@@ -7,8 +7,8 @@ use s3s::{S3Result, s3_error};
 use super::headers::STORED;
 use crate::objects::name::parameters;
 
-/// The prefixes of such headers, besides the stored ones.
-const HEADERS: [&str; 8] = [
+/// Such headers, besides the stored ones. Those that end with a hyphen are prefixes.
+const HEADERS: [&str; 9] = [
     "content-md5",
     "x-amz-acl",
     "x-amz-checksum-",
@@ -17,11 +17,13 @@ const HEADERS: [&str; 8] = [
     "x-amz-object-attributes",
     "x-amz-storage-class",
     "x-amz-tagging",
+    "x-amz-tagging-directive",
 ];
 
 /// Whether a parameter stands for the header of its lower-case `name`.
 pub(super) fn is_header(name: &str) -> bool {
-    STORED.contains(&name) || HEADERS.iter().any(|it| name.starts_with(it))
+    let is_named = |it: &&str| name == *it || it.ends_with('-') && name.starts_with(it);
+    STORED.iter().chain(&HEADERS).any(is_named)
 }
 
 /// The names and values of the headers in a query.

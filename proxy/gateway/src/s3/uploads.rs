@@ -95,7 +95,7 @@ impl Answers {
         };
         // The checksum of the object is made of those of its parts.
         let line = match joined::shown(&upload.sum).0 {
-            Some(algorithm) => self.checksum(&source, range.clone(), &algorithm).await?,
+            Some(algorithm) => self.checksum(&source, range.clone(), &algorithm).await?.0,
             None => String::new(),
         };
         let copied = self
