@@ -64,6 +64,12 @@ impl Chain {
         }
     }
 
+    /// If the source is a mirror itself, the last position whose objects its bucket has.
+    pub(crate) fn copied(&self) -> Option<Position> {
+        self.upstream.as_ref()?;
+        self.source_complete.map(Position::from)
+    }
+
     /// Turns a status that describes the link to the source into one that describes the whole chain.
     pub(crate) fn add_to(&self, status: &mut v1::MirrorStatus, now: Instant) {
         status.upstream = self.upstream.as_ref().map(|it| it.0.clone());

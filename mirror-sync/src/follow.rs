@@ -138,6 +138,8 @@ pub(crate) struct Follower {
     kept_from: Position,
     /// The position at which a source that was sending this mirror its log gave it up.
     pub(crate) overrun_at: Option<Position>,
+    /// Replay stops here until the source's bucket has the objects of a compaction.
+    waits_at: Option<Position>,
     lag: Lag,
     overruns: Overruns,
 }
@@ -155,6 +157,7 @@ impl Follower {
             loads: 0,
             kept_from: Position::START,
             overrun_at: None,
+            waits_at: None,
             lag: Lag::default(),
             overruns: Overruns::default(),
         }
@@ -526,6 +529,11 @@ impl Follower {
             }
             // Everything that waits here was committed at the source before whoever holds asks it how far it is.
             let limit = self.target.replay_limit(volume);
+            // At the end of a chain, compacted files would be unreadable until the middle has
+            // copied their new objects, and lost with it.
+            let copied = self.upstream.chain.lock().copied();
+            self.waits_at = copied.and_then(|it| plan.before_move_after(it));
+            let limit = limit.into_iter().chain(self.waits_at).min();
             if under_way.is_none() && plan.needs_other_records(|| self.target.beat(volume)) {
                 let why = "the source has begun its next epoch with other records";
                 return Err(Failed::Load(why.to_owned()));
@@ -694,6 +702,10 @@ impl Follower {
                 );
             }
             (false, None) => self.say(Doing::Starting, "no contact with the source yet"),
+            (false, Some(_)) if self.waits_at == Some(applied) => self.say(
+                Doing::Following,
+                "waiting until the source's bucket has the objects of a compaction",
+            ),
             (false, Some(_)) => self.say(Doing::Following, ""),
         }
         Ok(())

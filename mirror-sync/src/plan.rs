@@ -108,6 +108,21 @@ impl Plan {
         ours().is_some_and(|it| seq(it.position) + 1 == seq(first.position) && it.digest != digest)
     }
 
+    /// The position before the first entry after `copied` that moves data to other objects.
+    pub(crate) fn before_move_after(&self, copied: Position) -> Option<Position> {
+        let is_move = |it: &&v1::ChangelogEntry| matches!(it.command.as_ref().and_then(|it| it.op.as_ref()), Some(Op::Relocate(op)) if !op.moves.is_empty());
+        let mut moves = self
+            .entries
+            .iter()
+            .filter(is_move)
+            .filter_map(|it| it.position);
+        let first = Position::from(moves.find(|it| Position::from(*it) > copied)?);
+        Some(Position {
+            seq: first.seq - 1,
+            ..first
+        })
+    }
+
     /// The next proposal, up to `limit` if there is one; `None`: nothing waits that may be proposed.
     pub fn pop(&mut self, limit: Option<Position>) -> Option<v1::Replay> {
         let allowed = |entry: &v1::ChangelogEntry| {

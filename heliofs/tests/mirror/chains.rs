@@ -158,7 +158,12 @@ fn a_writer_that_was_unreachable_learns_of_the_promotion_directly_or_through_the
         wait_for_status(&east, VOLUME, "the writer", |it| it["writer"].is_string());
         middle.kill_node(0);
         link.cut();
-        promote(&east, &FORCE).success();
+        let said = promote(&east, &FORCE).success();
+        let said = said.out + &said.err;
+        assert!(
+            said.contains(&format!("{}/{VOLUME}, does not respond", link.address())),
+            "{said}"
+        );
         if middle_returns {
             middle.start_node(0);
             let node = middle.nodes[0].process.as_ref().unwrap();
@@ -172,4 +177,35 @@ fn a_writer_that_was_unreachable_learns_of_the_promotion_directly_or_through_the
             .unwrap()
             .wait_for_line("the volume is now read-only here");
     }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_end_waits_before_a_compaction_whose_objects_the_middle_lacks() {
+    let [mut west, mut middle, east] = chain(false);
+    let compact = |names: [&str; 4]| {
+        for name in names {
+            write(&west, name);
+        }
+        catch_up(&west, &middle, VOLUME);
+        copy_all(&middle);
+        west.run(&["compact", &west.volume_url(VOLUME)]).success();
+        wait_for_status(&east, VOLUME, "the wait", |it| {
+            it["detail"]
+                .as_str()
+                .is_some_and(|it| it.contains("compaction"))
+        });
+        assert_reads(&east, names[0]);
+    };
+    compact(["a", "b", "c", "d"]);
+    catch_up(&west, &middle, VOLUME);
+    copy_all(&middle);
+    catch_up(&west, &east, VOLUME);
+    compact(["e", "f", "g", "h"]);
+    west.kill_node(0);
+    middle.kill_node(0);
+    fs::remove_dir_all(west.directory.join("bucket").join(VOLUME)).unwrap();
+    promote(&east, &FORCE).success();
+    assert_reads(&east, "a");
+    assert_reads(&east, "h");
 }

@@ -1,11 +1,12 @@
 //! Files that the replica bucket has had survive a failover, although the source has compacted them.
 
 use std::fs;
+use std::time::Duration;
 
 use crate::support::mirror::{
     FORCE, Regions, VOLUME, catch_up, copy_all, promote, tree, wait_for_status,
 };
-use crate::support::{Cluster, Mount, noise};
+use crate::support::{Cluster, Mount, noise, wait_for};
 
 /// Twelve files in objects of their own, all of which the replica bucket has.
 fn replicated(mirror_nodes: usize) -> Regions {
@@ -27,6 +28,15 @@ fn run(cluster: &Cluster, command: &str, flags: &[&str]) {
     cluster.run(&[&[command, &url], flags].concat()).success();
 }
 
+fn compact(source: &Cluster, flags: &[&str]) {
+    let url = source.volume_url(VOLUME);
+    let done = source
+        .run(&[&["compact", &url, "--json"], flags].concat())
+        .success()
+        .json();
+    assert_ne!(done["moved_bytes"], 0);
+}
+
 fn fail_over(regions: &mut Regions) {
     regions.source.kill_node(0);
     fs::remove_dir_all(regions.bucket("source").join(VOLUME)).unwrap();
@@ -40,7 +50,7 @@ fn fail_over(regions: &mut Regions) {
 #[ignore = "needs root and FUSE"]
 fn files_return_to_their_former_objects_after_two_compactions_a_clone_and_a_gc() {
     let mut regions = replicated(3);
-    run(&regions.source, "compact", &[]);
+    compact(&regions.source, &[]);
     run(&regions.source, "clone", &["0", "clone"]);
     let mount = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
     for seed in 2..10 {
@@ -48,7 +58,7 @@ fn files_return_to_their_former_objects_after_two_compactions_a_clone_and_a_gc()
     }
     let cut = fs::File::options().write(true).open(mount.join("1"));
     cut.unwrap().set_len(70_001).unwrap();
-    run(&regions.source, "compact", &["--live-percent", "99"]);
+    compact(&regions.source, &["--live-percent", "99"]);
     let expected = tree(&mount.path);
     mount.unmount();
     catch_up(&regions.source, &regions.mirror, VOLUME);
@@ -83,7 +93,7 @@ fn a_reload_that_skips_a_compaction_copies_its_objects_first() {
     wait_for_status(&regions.mirror, VOLUME, "paused", |it| {
         it["doing"] == "paused"
     });
-    run(&regions.source, "compact", &[]);
+    compact(&regions.source, &[]);
     regions
         .mirror
         .run(&["mirror", "reload", &regions.mirror_url()])
@@ -94,6 +104,34 @@ fn a_reload_that_skips_a_compaction_copies_its_objects_first() {
     fs::remove_dir_all(regions.bucket("source").join(VOLUME)).unwrap();
     promote(&regions.mirror, &FORCE).success();
     let mount = regions.mirror.mount(VOLUME);
+    for seed in 0..12 {
+        assert!(fs::read(mount.join(seed.to_string())).unwrap() == noise(200_000, seed));
+    }
+    mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn former_objects_that_nobody_has_looked_for_since_a_reload_are_kept() {
+    let mut regions = replicated(1);
+    regions
+        .mirror
+        .run(&["mirror", "reload", &regions.mirror_url()])
+        .success();
+    wait_for_status(&regions.mirror, VOLUME, "the scan", |it| {
+        it["loads"] == 2 && regions.copies()["pending_segments"] == 12
+    });
+    compact(&regions.source, &[]);
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    regions.source.kill_node(0);
+    fs::remove_dir_all(regions.bucket("source").join(VOLUME)).unwrap();
+    promote(&regions.mirror, &FORCE).success();
+    // It is the copier.
+    let mount = regions.mirror.mount(VOLUME);
+    wait_for("the restoration", Duration::from_secs(120), || {
+        (regions.copies()["pending_segments"] == 0).then_some(())
+    });
+    run(&regions.mirror, "gc", &["--delete"]);
     for seed in 0..12 {
         assert!(fs::read(mount.join(seed.to_string())).unwrap() == noise(200_000, seed));
     }

@@ -28,6 +28,8 @@ pub struct MirrorBoard {
     former_keepers: Arc<Mutex<BTreeMap<VolumeId, v1::BucketKeeper>>>,
     /// For volumes with pending objects: their complete position, and since when it has stood still.
     copying: Arc<Mutex<BTreeMap<VolumeId, (Position, Instant)>>>,
+    /// The promoted volumes that have restored all that they can until a copier has run.
+    restored: Arc<Mutex<Vec<VolumeId>>>,
 }
 
 /// What a mirror has said about itself.
@@ -148,6 +150,14 @@ impl MirrorBoard {
         since.map_or(Duration::ZERO, |it| it.elapsed())
     }
 
+    pub(crate) fn set_restored(&self, volumes: Vec<VolumeId>) {
+        *self.restored.lock() = volumes;
+    }
+
+    pub(crate) fn is_restored(&self, volume: VolumeId) -> bool {
+        self.restored.lock().contains(&volume)
+    }
+
     /// Where followers on this node must stop for a moment.
     pub fn holds(&self) -> &ReplayHolds {
         &self.holds
@@ -160,5 +170,6 @@ impl MirrorBoard {
         self.announced.lock().clear();
         self.former_keepers.lock().clear();
         self.copying.lock().clear();
+        self.restored.lock().clear();
     }
 }

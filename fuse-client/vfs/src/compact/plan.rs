@@ -41,7 +41,7 @@ const SMALL_PACKED_DIVISOR: u64 = 2;
 /// A segment whose frames have this size on average stays, however small it is. One request reads
 /// each of its files, and a rewrite would empty warm caches and cross to every mirror again. Smaller
 /// writes are packed from the start, unless they exceed the allowance for inline data.
-const LONE_FRAME_BYTES: u64 = 128 << 10;
+const LONE_FRAME_BYTES: u64 = 256 << 10;
 
 /// A merge needs this many small parts. A file that was written in one go can have two in each
 /// window, at its ends.

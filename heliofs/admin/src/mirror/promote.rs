@@ -255,13 +255,14 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
             succession::expect_no_writer(options, target, &source, &here, &status),
             reach_buckets(&writable)
         );
-        let upstream_epoch = no_writer?;
+        let behind = no_writer?;
+        warnings.extend(behind.warning);
         dead?;
         buckets = reached;
         history =
             succession::forced(options, target, &here, &status, &buckets, fence.as_ref()).await?;
         warnings.extend(succession::read_backups(&mut history, target, &here, &buckets).await);
-        epoch_min = history.latest_epoch().max(upstream_epoch) + 1;
+        epoch_min = history.latest_epoch().max(behind.epoch) + 1;
         if fence.is_none() {
             let (kept, lost) = succession::overruled_fence(options, target, &here).await;
             fence = kept;
@@ -407,6 +408,16 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
     let seconds = begun.elapsed().as_secs_f64();
     let pending = status.copies.clone().unwrap_or_default();
     let source_only = pending.pending_segments + pending.quarantined_segments;
+    if let Some(copied) = status.source_complete.map(Position::from)
+        && forced
+        && status.copies.is_none()
+        && copied < last
+    {
+        warnings.push(format!(
+            "the bucket that this region shares with its source was complete only up to {copied}, \
+             so later files may be incomplete; `heliofs fsck` lists them"
+        ));
+    }
     if forced && pending.first_walk {
         warnings.push(
             "the mirror was still counting the objects that its bucket lacks, so more files may \

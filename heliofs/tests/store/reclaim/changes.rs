@@ -30,15 +30,15 @@ fn compaction_leaves_whole_files_alone_and_finds_what_has_changed_since_its_last
     }
     let log = File::create(mount.join("log")).unwrap();
     for seed in 0..3 {
-        log.write_all_at(&noise(200_000, seed), seed * 200_000)
+        log.write_all_at(&noise(300_000, seed), seed * 300_000)
             .unwrap();
         log.sync_all().unwrap();
-        assert_eq!(moved(), if seed == 2 { 600_000 } else { 0 });
+        assert_eq!(moved(), if seed == 2 { 900_000 } else { 0 });
     }
     log.set_len(150_000).unwrap();
     assert_eq!(moved(), 150_000);
     assert_eq!(moved(), 0);
-    assert!(fs::read(mount.join("log")).unwrap() == noise(200_000, 0)[..150_000]);
+    assert!(fs::read(mount.join("log")).unwrap() == noise(300_000, 0)[..150_000]);
 }
 
 #[test]

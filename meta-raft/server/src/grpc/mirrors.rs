@@ -237,6 +237,11 @@ impl AdminService {
                 .as_ref()
                 .map(|it| it.soft().copies.clients() as u64);
             let copy_error = sessions.as_ref().and_then(|it| it.soft().copies.error());
+            let mut copies = self.ctx.state.copy_state(id);
+            // A promotion waits until this is 0.
+            if let Some(copies) = copies.as_mut().filter(|_| self.ctx.mirrors.is_restored(id)) {
+                copies.kept_inline_bytes = 0;
+            }
             // A new leader has only the record until the source responds.
             let regions = self.ctx.state.regions(id).upstream;
             let recorded = (!regions.is_empty()).then(|| v1::Upstream {
@@ -258,7 +263,7 @@ impl AdminService {
                 upstream: told.upstream.clone().or(recorded),
                 copy_stalled_ms: self.ctx.mirrors.copy_stalled(id).as_millis() as u64,
                 copy_error: copy_error.unwrap_or_default(),
-                copies: self.ctx.state.copy_state(id),
+                copies,
                 copies_leased: leased as u64,
                 copiers: copiers as u64,
                 successor_epoch: self.ctx.state.regions(id).source.map_or(0, |it| it.epoch),

@@ -233,9 +233,19 @@ async fn candidates(
         found.retain(|(_, missing)| missing.quarantine.is_empty());
         // After the segments: what is kept for a target that is named meanwhile would look needless.
         let state = ctx.state.copy_state(volume).unwrap_or_default();
-        let (needless, needed): (Vec<_>, Vec<_>) = found
-            .into_iter()
-            .partition(|(_, missing)| is_needless(&state, missing));
+        let (mut needless, mut needed) = (Vec::new(), Vec::new());
+        for (segment, missing) in found {
+            let is_former = || {
+                ctx.state
+                    .is_former(volume, segment)
+                    .map_err(|it| store_error(std::io::Error::other(it)))
+            };
+            if is_needless(&state, &missing) && !(missing.look && is_former()?) {
+                needless.push((segment, missing));
+            } else {
+                needed.push((segment, missing));
+            }
+        }
         if needless.is_empty() {
             return Ok(needed);
         }

@@ -229,6 +229,40 @@ impl State {
         segments(&self.generation(), volume)
     }
 
+    /// The former segments that the replica bucket may have, although no copier has looked yet.
+    pub(crate) fn unchecked_formers(
+        &self,
+        volume: VolumeId,
+    ) -> Result<BTreeSet<SegmentId>, Corruption> {
+        let mut unchecked = BTreeSet::new();
+        for value in read(&self.generation(), local::all_former(volume))?.values() {
+            let former = decode_former(value)?;
+            let segment = SegmentId(former.segment.unwrap_or_default().id);
+            let missing = self.missing(volume, segment);
+            let missing = missing.map_err(|error| Corruption::Store(error.to_string()))?;
+            if !former.is_stored && missing.is_some_and(|it| it.look && it.quarantine.is_empty()) {
+                unchecked.insert(segment);
+            }
+        }
+        Ok(unchecked)
+    }
+
+    /// Whether a location that is kept for `segment` is in one of the `formers`.
+    pub(crate) fn is_kept_in(
+        &self,
+        volume: VolumeId,
+        segment: SegmentId,
+        formers: &BTreeSet<SegmentId>,
+    ) -> Result<bool, Corruption> {
+        for (key, value) in read(&self.generation(), local::kept_of(volume, segment))? {
+            let span = Span::of(&ExtentRecord::decode(&key, &value)?);
+            if span.is_some_and(|it| formers.contains(&it.segment)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether kept locations name this segment, so that its object must stay.
     pub(crate) fn is_former(
         &self,

@@ -276,9 +276,12 @@ impl Report {
                 }
                 self.loss = Loss::known(&status, applied);
                 if let Source::Asked(source) = source {
-                    self.require(
-                        succession::expect_no_writer(options, target, source, here, &status).await,
-                    );
+                    let behind =
+                        succession::expect_no_writer(options, target, source, here, &status);
+                    let behind = self.require(behind.await);
+                    self.impact
+                        .not_checked
+                        .extend(behind.and_then(|it| it.warning));
                     self.require(expect_dead(&source.cluster, &source.volume, target, here).await);
                 }
                 (checks::forced(options, here), None)

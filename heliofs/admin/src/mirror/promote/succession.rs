@@ -64,8 +64,15 @@ pub(super) async fn forced(
     Ok(lineage)
 }
 
-/// Asks the regions behind a source that is a mirror itself, and returns the latest epoch that they
-/// know of.
+/// What the regions behind the source have said.
+pub(super) struct Behind {
+    /// The latest epoch that they know of.
+    pub(super) epoch: u32,
+    /// The writer has not responded.
+    pub(super) warning: Option<String>,
+}
+
+/// Asks the regions behind a source that is a mirror itself.
 ///
 /// Errors: one of them accepts writes, or knows of another region that was promoted.
 pub(super) async fn expect_no_writer(
@@ -74,19 +81,27 @@ pub(super) async fn expect_no_writer(
     source: &Target,
     here: &v1::Volume,
     status: &v1::MirrorStatus,
-) -> Result<u32> {
+) -> Result<Behind> {
     let regions = status.upstream.clone().unwrap_or_default().regions;
     let origin = here.origin().unwrap_or_default();
     let asked = regions
         .iter()
         .map(|it| role(&it.url, origin, source.cluster.options()));
-    let mut latest = 0;
+    let (mut latest, mut warning) = (0, None);
     for (region, role) in regions.iter().zip(join_all(asked).await) {
         let state = match role {
             Role::Writer(_) => "accepts writes".to_owned(),
             Role::Unknown(why) if Some(region) == regions.last() => format!("responds ({why})"),
             Role::ReadOnly(epoch) => {
                 latest = latest.max(epoch);
+                continue;
+            }
+            Role::Silent(_) if Some(region) == regions.last() => {
+                warning = Some(format!(
+                    "the source was only a mirror, and the writer behind it, {}, does not respond. \
+                     Unless a fence store stops it, make sure that it stays down",
+                    region.url
+                ));
                 continue;
             }
             Role::Unknown(_) | Role::Absent | Role::Silent(_) => continue,
@@ -103,7 +118,10 @@ pub(super) async fn expect_no_writer(
         return Err(Error::new(why)
             .hint("nothing was changed; if that region is dead too, use --even-if-superseded"));
     }
-    Ok(latest)
+    Ok(Behind {
+        epoch: latest,
+        warning,
+    })
 }
 
 /// The latest epoch whose writer the fence store can stop. A promotion may have bypassed it.

@@ -136,14 +136,30 @@ impl Group<'_, '_> {
         segment: SegmentId,
         at: Position,
     ) -> Result<bool, ApplyError> {
+        let former = self.former(volume, segment)?.filter(|it| !it.is_stored);
+        let former = former.and_then(|it| it.segment);
         let Some(old) = self.missing(volume, segment)? else {
-            return Ok(false);
+            // After a load, the scan has not reached it, and it never will.
+            let unchecked = former.map(|it| v1::MissingSegment {
+                since: Some(Position::START.into()),
+                length: it.length,
+                checksum: it.checksum,
+                look: true,
+                freed: Some(at.into()),
+                ..v1::MissingSegment::default()
+            });
+            let is_unchecked = unchecked.is_some();
+            if is_unchecked {
+                self.set_missing(volume, segment, None, unchecked);
+            }
+            return Ok(is_unchecked);
         };
         let since = position(old.since);
         let known = self.memory.volumes.get(&volume);
         let target = known.and_then(|known| known.copies.target);
         if old.quarantine.is_empty() {
-            if target.is_some_and(|target| since <= target.into()) {
+            // A copier must look for a former segment, whose object may be the only one of its data.
+            if target.is_some_and(|target| since <= target.into()) || old.look && former.is_some() {
                 let kept = v1::MissingSegment {
                     freed: Some(at.into()),
                     ..old.clone()

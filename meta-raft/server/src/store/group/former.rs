@@ -10,7 +10,7 @@ use super::{ApplyError, Group};
 use crate::store::{kept, local};
 
 impl Group<'_, '_> {
-    fn former(
+    pub(super) fn former(
         &self,
         volume: VolumeId,
         segment: SegmentId,
