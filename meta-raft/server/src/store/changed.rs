@@ -56,7 +56,11 @@ impl Changed {
     }
 
     /// The segments that a survey at `seq` must examine, or `None` if it must examine all.
-    fn to_examine(&mut self, seq: u64, live_percent_max: u32) -> Option<&BTreeMap<SegmentId, u64>> {
+    fn changed_segments(
+        &mut self,
+        seq: u64,
+        live_percent_max: u32,
+    ) -> Option<&BTreeMap<SegmentId, u64>> {
         let unexamined = self.unexamined.get_or_insert_with(|| Unexamined {
             since: seq,
             segments: BTreeMap::new(),
@@ -114,7 +118,7 @@ impl State {
         let mut memory = self.memory();
         let (seq, changed) = memory.volumes.get_mut(&volume).map_or((0, None), |known| {
             let seq = known.digest.position.seq;
-            (seq, known.changed.to_examine(seq, live_percent_max))
+            (seq, known.changed.changed_segments(seq, live_percent_max))
         });
         let Some(changed) = changed else {
             drop(memory);
@@ -170,7 +174,7 @@ mod tests {
     }
 
     fn listed(changed: &mut Changed, seq: u64, percent: u32) -> Option<Vec<u64>> {
-        let listed = changed.to_examine(seq, percent)?;
+        let listed = changed.changed_segments(seq, percent)?;
         Some(listed.keys().map(|it| it.0).collect())
     }
 
