@@ -35,6 +35,12 @@ fn contradicts(theirs: LogId, ours: LogId) -> bool {
     terms != Ordering::Equal && terms != theirs.index.cmp(&ours.index)
 }
 
+/// Whether two nodes have won the same term. Raft would reject the second one for ever.
+fn is_rival(theirs: Vote, ours: Vote) -> bool {
+    let (a, b) = (theirs.leader_id, ours.leader_id);
+    theirs.committed && ours.committed && a.term == b.term && a.voted_for != b.voted_for
+}
+
 /// The entry with this ID, if the log has it.
 async fn find(log: &LogStore, id: LogId) -> std::io::Result<Option<Entry>> {
     let mut read = log.read(id.index, id.index + 1, 0).await?;
@@ -72,6 +78,9 @@ impl Agreement {
     pub(super) fn admits_ids(&self, leader: Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
         if self.conflict.get().is_some() {
             return false;
+        }
+        if self.log.vote().is_some_and(|ours| is_rival(leader, ours)) {
+            return self.stop(leader, self.log.last().map_or(0, |it| it.index));
         }
         let committed = self.log.committed().max(self.log.purged());
         match committed.max(self.applied) {
@@ -142,6 +151,15 @@ impl Agreement {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_two_winners_of_one_term_are_rivals() {
+        let (won, asked) = (Vote::new_committed, Vote::new(2, 3));
+        assert!(is_rival(won(2, 1), won(2, 3)));
+        for ours in [won(2, 1), won(1, 3), won(3, 3), asked] {
+            assert!(!is_rival(won(2, 1), ours), "{ours}");
+        }
+    }
 
     #[test]
     fn entries_contradict_each_other_if_terms_would_fall_or_an_index_has_two() {
