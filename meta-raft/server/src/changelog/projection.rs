@@ -76,7 +76,9 @@ impl Projection {
     pub(super) fn expect_history(&self, theirs: UnixNanos) -> Result<(), Status> {
         // A deferred operation can put the volume's time that far ahead of the entries' times.
         let latest = theirs.0.saturating_add(meta_core::limits::CHANGE_AHEAD_MAX);
-        if theirs.0 == 0 || self.time_at_after.0 <= latest {
+        // An earlier entry proves nothing, because the volume's time may have been set back since.
+        let has_met = self.met().seq >= self.after.seq;
+        if theirs.0 == 0 || !has_met || self.time_at_after.0 <= latest {
             return Ok(());
         }
         Err(Status::aborted(format!(
@@ -438,5 +440,26 @@ mod tests {
             command(3, 4, 116),
         ];
         assert_eq!(told(&mut projection, items), [(10, 110, 1), (11, 116, 4)]);
+    }
+
+    #[test]
+    fn a_time_that_was_set_back_before_the_readers_position_is_no_other_history() {
+        const DAY: i64 = 86_400_000_000_000;
+        let correction = v1::Command {
+            volume: 3,
+            op: Some(v1::command::Op::Retain(v1::Retain {
+                change: Some(v1::retain::Change::CorrectClock(true)),
+            })),
+            ..Default::default()
+        };
+        let mut projection = projection(5, 3 * DAY, 6);
+        assert!(projection.expect_history(UnixNanos(2 * DAY)).is_ok());
+        let items = vec![
+            log_item(Item::Command(correction), 2 * DAY),
+            command(3, 1, 2 * DAY),
+        ];
+        assert_eq!(told(&mut projection, items), []);
+        assert!(projection.expect_history(UnixNanos(2 * DAY)).is_ok());
+        assert!(projection.expect_history(UnixNanos(DAY)).is_err());
     }
 }
