@@ -143,7 +143,7 @@ fn nodes_that_do_not_sync_are_caught_when_power_fails() {
 fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
     let told = caught(
         r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
-        "run --deferred --nemesis kill-mount --workload stream --time 8 --pause 200",
+        "run --deferred --nemesis kill-mount --workload stream --time 20 --pause 200",
     );
     assert!(told.contains("INVALID: stream"), "{told}");
 }

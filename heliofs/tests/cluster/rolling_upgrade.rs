@@ -194,7 +194,12 @@ fn a_volume_gets_the_new_level_by_itself_when_the_last_node_and_mirror_know_it()
     restart(&mut mirror, 0, false);
     raised(&source, "rolled");
     assert_eq!(source.volume("rolled")["inodes"], 1_000_000);
-    assert!(answers_ahead(&source, &mount.join("after")));
+    // The mount learns of the new level some time after the command has shown it.
+    let mut attempts = 0;
+    wait_for("a deferred operation", Duration::from_secs(60), || {
+        attempts += 1;
+        answers_ahead(&source, &mount.join(format!("after-{attempts}"))).then_some(())
+    });
     // What an operator's script of before does.
     raise(&source, "rolled").success();
     raised(&source, "rolled");

@@ -119,9 +119,22 @@ fn snapshots_share_unchanged_files_and_stay_whole_at_a_mirror_and_after_a_recove
         expected.remove(removed);
         if removed == "0" {
             cluster.run(&["backup", "mark", &url, "two"]).success();
-            cluster
-                .run(&["backup", "recover", &url, "--in-place", "--at", "two"])
-                .success();
+            let recover = [
+                "backup",
+                "recover",
+                &url,
+                "--in-place",
+                "--at",
+                "two",
+                "--json",
+            ];
+            let done = cluster.run(&recover).success().json();
+            // Background work may commit after the mark, and a mirror never drops commits by itself.
+            if done["recovered"][0]["dropped_commits"].as_u64().unwrap() > 0 {
+                mirror
+                    .run(&["mirror", "reload", &mirror.volume_url("vol")])
+                    .success();
+            }
         }
         cluster.run(&["compact", &url]).success();
         cluster.run(&["gc", &url, "--delete"]).success();
