@@ -1,6 +1,7 @@
 //! What all parts of the file system use: the session, the caches that its answers go into, the options and the log.
 
 pub(crate) mod paths;
+pub(crate) mod storage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,14 +16,14 @@ use meta_client::{ClientError, Session, Watcher};
 use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 
-use crate::buffer::shared::facts::Stamp;
+use crate::cache::coherence::Coherence;
+use crate::cache::meta_cache::Generation;
 use crate::clock::Clock;
-use crate::coherence::Coherence;
 use crate::errno::{Errno, FsResult};
-use crate::meta_cache::Generation;
+use crate::file::buffer::shared::facts::Stamp;
+use crate::file::space::Space;
 use crate::metrics::Metrics;
 use crate::options::FsOptions;
-use crate::space::Space;
 use crate::types::Entry;
 
 /// A question that the end of a session left without an answer waits this long for the next one: less than programs wait for a

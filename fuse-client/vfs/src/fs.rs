@@ -14,6 +14,8 @@
 //! Operations wait through failovers within the session's deadline.
 
 #[doc(hidden)]
+pub mod adapter;
+#[doc(hidden)]
 pub mod location;
 #[doc(hidden)]
 pub mod warmup;
@@ -28,21 +30,17 @@ use bytes::Bytes;
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
+use crate::cache::coherence::Coherence;
 use crate::cancel;
-use crate::coherence::Coherence;
 use crate::context::Context;
-use crate::data::Data;
-use crate::data::handle::FileHandle;
-use crate::data::write::resume::Recovery;
-use crate::data::write::whole::{Inlined, Placed};
 use crate::errno::FsResult;
-use crate::inode::Inode;
+use crate::file::handle::FileHandle;
+use crate::file::inode::Inode;
 use crate::kernel::Kernel;
 use crate::kernel::content::{Allocation, Seek, WriteHow};
 use crate::kernel::file::{OpenHow, Opened};
 use crate::kernel::lock::LockRange;
 use crate::kernel::write_space::Attempt;
-use crate::ledger::{Created, Flag};
 use crate::metrics::Metrics;
 use crate::names::Names;
 use crate::names::dir::Listed;
@@ -50,10 +48,14 @@ use crate::names::namespace::Looked;
 use crate::names::xattr::SetXattrHow;
 use crate::options::FsOptions;
 use crate::outbox::Outbox;
-use crate::staging::Staging;
+use crate::recovery::ledger::{Created, Flag};
+use crate::recovery::resume::Recovery;
+use crate::recovery::staging::Staging;
 use crate::types::AttrChange;
 use crate::types::NewNode;
 use crate::upkeep::Upkeep;
+use crate::write::Data;
+use crate::write::whole::{Inlined, Placed};
 
 pub use crate::kernel::{content as data, file, lock};
 pub use crate::names::{attr, dir, namespace, xattr};

@@ -34,14 +34,14 @@ use parking_lot::Mutex;
 
 use self::reopen::SentBack;
 use crate::context::Context;
-use crate::data::Data;
-use crate::data::handle::FileHandle;
-use crate::handles::Handles;
-use crate::ledger::Flag;
-use crate::log::Log;
+use crate::file::handle::FileHandle;
+use crate::file::handles::Handles;
 use crate::names::Names;
 use crate::outbox::Outbox;
+use crate::recovery::ledger::Flag;
+use crate::recovery::log::RecoveryLog;
 use crate::types::{Entry, KERNEL_LIFETIME_MAX};
+use crate::write::Data;
 
 /// How long the kernel may cache the two parts of a reply.
 #[derive(Clone, Copy)]
@@ -67,8 +67,8 @@ pub(crate) struct Kernel {
     pub(crate) lock_waits: lock_waits::LockWaits,
     locked_ranges: locked_ranges::LockedRanges,
     pub(crate) refresher: Arc<refresh::Refresher>,
-    log: Log,
-    /// The [users](crate::buffer::fence::Fence::users) of each inode that the session has locked.
+    log: RecoveryLog,
+    /// The [users](crate::file::buffer::fence::Fence::users) of each inode that the session has locked.
     lockers: Mutex<HashMap<u64, HashSet<Option<u32>>>>,
 }
 

@@ -10,55 +10,34 @@
 //! - [`compact`]: rewrites sparse segments
 //! - [`shutdown`]: flushes everything before the client stops, and reports what is lost
 
-#[doc(hidden)]
-pub mod adapter;
-mod base;
-mod buffer;
+mod cache;
 mod cancel;
-mod cause;
 pub mod clock;
-pub mod coherence;
-pub mod compact;
+mod compat;
 mod context;
-mod data;
-mod deferred;
-mod dir_handle;
+mod deferral;
 pub mod errno;
+mod file;
 #[cfg(test)]
 mod fixtures;
 pub mod fs;
-pub mod handles;
-#[doc(hidden)]
-pub mod handoff;
-pub mod inode;
-mod invalidation;
 mod kernel;
-mod ledger;
-mod log;
-#[doc(hidden)]
-pub mod losses;
-pub mod meta_cache;
 pub mod metrics;
-pub mod nameless;
 mod names;
-mod notices;
 pub mod options;
 mod outbox;
 mod process;
+pub mod read;
+mod recovery;
 pub mod shutdown;
-mod space;
-mod staging;
 mod types;
-mod unflushed;
-mod unstored;
 mod upkeep;
-mod waste;
+pub mod write;
 
-pub use coherence::Coherence;
-pub use data::{read, write};
-pub use deferred::ahead;
+pub use cache::coherence::Coherence;
+pub use compat::top::*;
 pub use errno::{Errno, FsResult};
 pub use fs::Fs;
 pub use options::{AtimePolicy, CompactionOptions, FsOptions};
-pub use write::staging::{StagingError, StagingOptions};
+pub use recovery::staging::{StagingError, StagingOptions};
 pub use write::whole::Placed;

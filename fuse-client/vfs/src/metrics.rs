@@ -7,7 +7,7 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
 };
 
-use crate::cause::Cause;
+use crate::recovery::cause::Cause;
 
 macro_rules! ops {
     ($($op:ident = $name:literal,)*) => {

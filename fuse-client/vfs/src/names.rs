@@ -21,11 +21,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::cache::dir_handle::DirHandle;
 use crate::context::Context;
-use crate::data::Data;
-use crate::dir_handle::DirHandle;
-use crate::handles::Handles;
+use crate::file::handles::Handles;
 use crate::outbox::Outbox;
+use crate::write::Data;
 
 /// See the module.
 pub(crate) struct Names {

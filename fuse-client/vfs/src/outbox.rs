@@ -1,16 +1,12 @@
 //! The way of every change to the cluster. Changes in held directories are answered first and sent later, in order; all others wait
 //! until those have taken effect.
 //!
-//! - `turn`: waits for a place in the queue of [`crate::deferred`]
+//! - `turn`: waits for a place in the queue of [`crate::deferral`]
 //! - `send`: sends deferred operations, in one session after the other; `holding`: asks for directories where that pays
 //! - `inodes`: reserves inodes for deferred creates
 //! - `freeing`: repeats a command that lacks the space of removed files
 
 mod freeing;
-mod holding;
-mod inodes;
-mod send;
-mod turn;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,19 +20,19 @@ use meta_client::{ClientError, OverdueReply, Session};
 use parking_lot::Mutex;
 use scopeguard::guard;
 
-pub(crate) use self::send::Fate;
-use crate::buffer::shared::commits::CommitEntry;
+use crate::cache::meta_cache::pinned::Pins;
+use crate::cache::meta_cache::{Found, Generation, position_of};
 use crate::cancel;
 use crate::context::{Changed, Context};
-use crate::deferred::ahead::{Plan, State};
-use crate::deferred::queue::Request;
+use crate::deferral::directories::{Plan, State};
+use crate::deferral::queue::Request;
+pub(crate) use crate::deferral::queue::send::Fate;
 use crate::errno::{Errno, FsResult};
-use crate::meta_cache::pinned::Pins;
-use crate::meta_cache::{Found, Generation, position_of};
+use crate::file::buffer::shared::commits::CommitEntry;
 use crate::types::Caller;
 
 /// Changes that travel together.
-const BATCH: usize = 64;
+pub(crate) const BATCH: usize = 64;
 
 /// An operation waits no longer than this for changes to take effect: as long as for an answer.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -45,9 +41,9 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct Outbox {
     pub(crate) cx: Arc<Context>,
     /// The session in use, or the next one while that takes over.
-    newest: tokio::sync::watch::Sender<Session>,
+    pub(crate) newest: tokio::sync::watch::Sender<Session>,
     /// Directories that are held while nothing is deferred in them, and whether each was of use lately.
-    undeferred: Mutex<HashMap<u64, bool>>,
+    pub(crate) undeferred: Mutex<HashMap<u64, bool>>,
 }
 
 impl Outbox {
@@ -146,8 +142,8 @@ impl Outbox {
             let held = ahead.lock().parent_of(op.ino);
             directories.extend(held.or(cached.map(|(attr, _)| attr.parent)));
         }
-        ahead.lock().wishes.proposing(&directories);
-        let proposing = guard(directories.clone(), |it| ahead.lock().wishes.proposed(&it));
+        ahead.lock().policy.proposing(&directories);
+        let proposing = guard(directories.clone(), |it| ahead.lock().policy.proposed(&it));
         if !ahead.lock().is_idle() {
             directories.extend(self.moved_directories(op));
             self.give_back(&directories).await?;

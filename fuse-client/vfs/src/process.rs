@@ -40,7 +40,7 @@ fn parents() -> Vec<(u32, u32)> {
     processes.filter_map(with_parent).collect()
 }
 
-/// The [users](crate::buffer::fence::Fence::users) for whom write locks count. Each lock is given
+/// The [users](crate::file::buffer::fence::Fence::users) for whom write locks count. Each lock is given
 /// as the user who opened its descriptor, and the process that took it.
 pub(crate) fn users_of_locks(locks: HashSet<(Option<u32>, u32)>) -> HashSet<Option<u32>> {
     let (mut users, parents) = (HashSet::new(), LazyCell::new(parents));

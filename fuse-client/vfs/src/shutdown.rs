@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::fs::Fs;
-use crate::ledger::Flag;
-use crate::unstored::describe;
+use crate::recovery::ledger::Flag;
+use crate::recovery::unstored::describe;
 
-pub use crate::unstored::{Unstored, listed};
+pub use crate::recovery::unstored::{Unstored, listed};
 
 /// Between two attempts to store everything.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FileKind};
 
-use crate::meta_cache::Generation;
+use crate::cache::meta_cache::Generation;
 
 /// How long the kernel may keep attributes and names at most: the lease.
 pub const KERNEL_LIFETIME_MAX: Duration = Duration::from_secs(1);

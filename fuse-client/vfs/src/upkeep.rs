@@ -13,6 +13,7 @@
 mod activity;
 mod adopt;
 mod calls;
+pub mod compact;
 mod compaction;
 mod feature_version;
 mod flush_requests;
@@ -36,12 +37,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
-use crate::data::Data;
-use crate::data::write::flusher::Flusher;
-use crate::data::write::inherited;
 use crate::kernel::Kernel;
 use crate::outbox::{Fate, Outbox};
+use crate::recovery::inherited;
 use crate::types::KERNEL_LIFETIME_MAX;
+use crate::write::Data;
+use crate::write::flusher::Flusher;
 
 /// How often open files and unused delegations are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use heliofs_proto::v1;
 use super::Kernel;
 use super::file::OpenHow;
 use super::refresh::Caching;
-use crate::coherence::view::{Access, access};
+use crate::cache::coherence::view::{Access, access};
 use crate::errno::{Errno, FsResult};
 use crate::names::xattr::ACL_ACCESS;
 use crate::process::groups_of;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::coherence::Coherence;
+use crate::cache::coherence::Coherence;
 
 /// Most files are forgotten by then, which saves reading the mount tables.
 const FORGET_WAIT: Duration = Duration::from_millis(50);

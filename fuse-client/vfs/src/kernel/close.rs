@@ -9,11 +9,11 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
 use super::Kernel;
-use crate::buffer::fence::Fence;
 use crate::cancel;
-use crate::data::handle::{FileHandle, UsedBy};
 use crate::errno::FsResult;
-use crate::inode::Inode;
+use crate::file::buffer::fence::Fence;
+use crate::file::handle::{FileHandle, UsedBy};
+use crate::file::inode::Inode;
 use crate::process::{process_of, user_of};
 
 impl Kernel {

@@ -1,4 +1,4 @@
-//! Content: write, sync, fallocate, copy_file_range. Reads are in [`crate::data::read::gather`].
+//! Content: write, sync, fallocate, copy_file_range. Reads are in [`crate::read::gather`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,13 +15,13 @@ use super::Kernel;
 use super::write_space::Attempt;
 use crate::cancel;
 use crate::context::Changed;
-use crate::data::handle::FileHandle;
-use crate::data::write::at_end;
-use crate::data::write::upload::Sealing;
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Inode, Privileges};
+use crate::file::handle::FileHandle;
+use crate::file::inode::{Inode, Privileges};
+use crate::file::unflushed::{Append, Write};
 use crate::types::Caller;
-use crate::unflushed::{Append, Write};
+use crate::write::at_end;
+use crate::write::upload::Sealing;
 
 /// How a write is meant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -16,15 +16,15 @@ use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Content, Inode};
-use crate::ledger::Created;
-use crate::log::OpenFile;
+use crate::file::inode::{Content, Inode};
 use crate::names::attr::OnLoss;
+use crate::recovery::ledger::Created;
+use crate::recovery::log::OpenFile;
 use crate::types::NewNode;
 use crate::types::{AttrChange, SetTime};
 use crate::types::{Caller, Entry};
 
-pub use crate::data::handle::FileHandle;
+pub use crate::file::handle::FileHandle;
 
 /// Extents that come with an open: enough for a file of 256 MiB that was written in one go.
 const OPEN_EXTENTS: u32 = 64;

@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use super::Kernel;
 use super::content::Seek;
-use crate::buffer::extents::Run;
-use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
-use crate::inode::Inode;
+use crate::file::buffer::extents::Run;
+use crate::file::handle::FileHandle;
+use crate::file::inode::Inode;
 
 impl Kernel {
     /// The committed data or hole at `offset`. `None`: the file ends before that. The extents stay

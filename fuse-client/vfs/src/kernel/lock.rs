@@ -13,13 +13,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::Kernel;
-use crate::buffer::fence::Fence;
 use crate::cancel;
-use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
-use crate::handoff::record_session;
-use crate::log::{Entry, LockOwner, Log, OpenFile, Record};
+use crate::file::buffer::fence::Fence;
+use crate::file::handle::FileHandle;
 use crate::process::users_of_locks;
+use crate::recovery::handoff::record_session;
+use crate::recovery::log::{Entry, LockOwner, OpenFile, Record, RecoveryLog};
 use crate::types::Caller;
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
@@ -35,7 +35,7 @@ pub(super) struct FileLocks {
     held: Mutex<HashMap<u64, Held>>,
     /// Counts handles whose locks have ended; also touched when those of one are about to.
     ended: watch::Sender<u64>,
-    log: Log,
+    log: RecoveryLog,
 }
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ enum Open {
 }
 
 impl FileLocks {
-    pub(super) fn new(log: &Log) -> Self {
+    pub(super) fn new(log: &RecoveryLog) -> Self {
         Self {
             log: log.clone(),
             ..Self::default()

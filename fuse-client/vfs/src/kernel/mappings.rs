@@ -1,6 +1,6 @@
 //! Lets data that was written through a mapping count like other written data.
 //!
-//! A file that [may be mapped](crate::coherence::view::Views::may_be_mapped) can have dirty pages in
+//! A file that [may be mapped](crate::cache::coherence::view::Views::may_be_mapped) can have dirty pages in
 //! the kernel, also after its `close`, until a RELEASE for which no program waits.
 
 use std::collections::BTreeSet;
@@ -10,9 +10,9 @@ use futures::future::{BoxFuture, join_all};
 use heliofs_proto::v1::FileKind;
 
 use super::{Kernel, file_lease};
-use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
-use crate::inode::Inode;
+use crate::file::handle::FileHandle;
+use crate::file::inode::Inode;
 use crate::names::namespace::Looked;
 use crate::names::sync::Scope;
 

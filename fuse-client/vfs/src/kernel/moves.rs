@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use self::traffic::{Phase, STEP, Traffic};
-use crate::coherence::Coherence;
+use crate::cache::coherence::Coherence;
 
 /// A lock that stays taken for this long without a request has a holder that waits for the lookup.
 /// The way is also kept free for this long for the kernel's retry.

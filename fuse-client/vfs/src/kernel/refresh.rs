@@ -30,7 +30,7 @@ pub use self::probes::{PROBE_DIRECTORY, Probe};
 use self::probes::{Probes, Purpose};
 pub use self::reads::Read;
 pub use self::replies::{Query, Recipient};
-use crate::coherence::view::{Pages, Version, View, Writer};
+use crate::cache::coherence::view::{Pages, Version, View, Writer};
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
 use crate::names::Names;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use self::retries::{RETRY_WITHIN, Retries};
 use super::Kernel;
-use crate::coherence::Coherence;
+use crate::cache::coherence::Coherence;
 use crate::errno::{Errno, FsResult};
 use crate::names::namespace::Looked;
 use crate::types::KERNEL_LIFETIME_MAX;

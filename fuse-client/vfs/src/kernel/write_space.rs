@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use super::Kernel;
 use super::content::WriteHow;
 use crate::cancel;
-use crate::data::handle::FileHandle;
 use crate::errno::FsResult;
+use crate::file::handle::FileHandle;
 
 /// What precedes an attempt to buffer a write.
 #[derive(Clone, Copy, PartialEq, Eq)]

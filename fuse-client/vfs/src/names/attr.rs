@@ -13,9 +13,9 @@ use super::Names;
 use super::xattr::{CAPABILITY, is_outsider};
 use crate::cancel;
 use crate::context::Changed;
-use crate::deferred::ahead::Plan;
+use crate::deferral::directories::Plan;
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Inode, Privileges};
+use crate::file::inode::{Inode, Privileges};
 use crate::types::{Caller, Entry};
 
 pub use crate::types::{AttrChange, SetTime};

@@ -17,12 +17,12 @@ use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
 
 use super::Names;
-use crate::deferred::ahead;
-use crate::dir_handle::Listing;
+use crate::cache::dir_handle::Listing;
+use crate::deferral::directories;
 use crate::errno::FsResult;
 use crate::types::Entry;
 
-pub use crate::dir_handle::DirHandle;
+pub use crate::cache::dir_handle::DirHandle;
 
 /// Entries of the first page of a listing, and of the largest: a small directory should not wait for a large page.
 pub(super) const PAGE_MIN: u32 = 256;
@@ -345,9 +345,9 @@ impl Names {
         };
         if let Some(((what, attr), at)) = known {
             match what {
-                ahead::Listed::Same => {}
-                ahead::Listed::Moved => return Current::Outdated,
-                ahead::Listed::Gone => return Current::Gone,
+                directories::Listed::Same => {}
+                directories::Listed::Moved => return Current::Outdated,
+                directories::Listed::Gone => return Current::Gone,
             }
             if let (Some(shown), Some(attr)) = (&mut listed.entry, attr) {
                 (shown.attr, shown.at) = (self.cx.show(attr), at);

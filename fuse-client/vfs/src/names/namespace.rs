@@ -14,11 +14,11 @@ use heliofs_proto::v1::{self, FileKind};
 use meta_client::ClientError;
 
 use super::Names;
+use crate::cache::meta_cache::{Found, PREFETCH_ENTRIES};
 use crate::cancel;
 use crate::context::{Changed, next_cookie};
-use crate::deferred::ahead::{Plan, State};
+use crate::deferral::directories::{Plan, State};
 use crate::errno::{Errno, FsResult};
-use crate::meta_cache::{Found, PREFETCH_ENTRIES};
 use crate::types::{Caller, Entry};
 
 pub use crate::types::NewNode;

@@ -9,12 +9,12 @@ use heliofs_proto::v1::{self, FileKind, change};
 use super::Names;
 use super::namespace::Looked;
 use super::sync::Scope;
+use crate::cache::meta_cache::Found;
 use crate::cancel;
 use crate::context::Changed;
 use crate::errno::{Errno, FsResult};
-use crate::inode::Inode;
-use crate::ledger::Flag;
-use crate::meta_cache::Found;
+use crate::file::inode::Inode;
+use crate::recovery::ledger::Flag;
 use crate::types::Caller;
 
 impl Names {

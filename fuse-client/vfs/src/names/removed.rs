@@ -9,8 +9,8 @@ use heliofs_proto::v1::{self, FileKind};
 
 use super::Names;
 use super::xattr::SetXattrHow;
+use crate::cache::nameless::Removed;
 use crate::errno::{Errno, FsResult};
-use crate::nameless::Removed;
 use crate::types::Entry;
 use crate::types::{AttrChange, SetTime};
 

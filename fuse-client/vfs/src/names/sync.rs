@@ -11,8 +11,8 @@ use heliofs_proto::ids::Ino;
 use super::Names;
 use crate::cancel;
 use crate::errno::{Errno, FsResult};
-use crate::inode::Inode;
-use crate::ledger::Flag;
+use crate::file::inode::Inode;
+use crate::recovery::ledger::Flag;
 
 /// Files that are staged at once, and groups of files that are flushed at once.
 const PARALLEL: usize = 8;

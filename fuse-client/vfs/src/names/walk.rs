@@ -45,7 +45,7 @@ impl Names {
         let is_free = |attr: v1::Attr| {
             attr.kind() == FileKind::Directory
                 && !session.holds_directory(Ino(attr.ino))
-                && !ahead.lock().wishes.is_asked(attr.ino)
+                && !ahead.lock().policy.is_asked(attr.ino)
         };
         let free = page
             .entries

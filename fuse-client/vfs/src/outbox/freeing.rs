@@ -9,7 +9,7 @@ use meta_client::ClientError;
 
 use super::Outbox;
 use crate::cancel;
-use crate::deferred::queue::Request;
+use crate::deferral::queue::Request;
 use crate::errno::FsResult;
 
 /// A copy of a command that is sent while this mount may be holding back removed files.

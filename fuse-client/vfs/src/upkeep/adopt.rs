@@ -7,13 +7,13 @@ use heliofs_proto::ids::Ino;
 use meta_client::{ClientError, Session};
 
 use super::{RENEW_PAUSE, Upkeep};
-use crate::buffer::fence::{Fence, Progress};
-use crate::cause::Cause;
-use crate::cause::Overtaken;
-use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
-use crate::inode::FileState;
-use crate::ledger::{Flag, Loss};
+use crate::file::buffer::fence::{Fence, Progress};
+use crate::file::inode::FileState;
+use crate::recovery::cause::Cause;
+use crate::recovery::cause::Overtaken;
+use crate::recovery::ledger::{Flag, Loss};
+use crate::recovery::resume::{Reopened, reopen};
 
 impl Upkeep {
     /// Goes on with a new session: changes of names that were answered are sent, what is open or dirty here is opened there, and

@@ -13,9 +13,9 @@ use meta_client::Session;
 use tokio::time::sleep;
 
 use super::Upkeep;
-use crate::compact::survey::Survey;
-use crate::compact::{CompactError, Compacted, Compactor, Sightings, is_sparse};
 use crate::options::CompactionOptions;
+use crate::upkeep::compact::survey::Survey;
+use crate::upkeep::compact::{CompactError, Compacted, Compactor, Sightings, is_sparse};
 
 /// The requests of a survey in one turn.
 const SURVEY_REQUESTS: usize = 16;

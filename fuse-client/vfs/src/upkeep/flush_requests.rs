@@ -11,9 +11,9 @@ use meta_client::{ClientError, FlushRequest, Session};
 use tokio::time::{sleep, timeout};
 
 use super::Upkeep;
-use crate::data::write::flusher::RETRY_MIN;
 use crate::errno::Errno;
-use crate::inode::Inode;
+use crate::file::inode::Inode;
+use crate::write::flusher::RETRY_MIN;
 
 /// How long an open waits for data whose writers are still at work. They have promised nothing yet,
 /// and a full buffer on a slow link would outlast the open's timeout.

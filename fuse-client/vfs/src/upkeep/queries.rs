@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Upkeep;
 use super::recalls::RECALLS_MAX;
-use crate::inode::Inode;
+use crate::file::inode::Inode;
 
 /// How long `stat` on another host waits for a flush. A healthy bucket takes a segment in less.
 const PROMPTLY: Duration = Duration::from_millis(500);

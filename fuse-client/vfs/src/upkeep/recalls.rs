@@ -12,9 +12,9 @@ use meta_client::{Recalled, Session};
 use tokio::task::JoinHandle;
 
 use super::Upkeep;
-use crate::data::write::flusher::RETRY_MIN;
 use crate::errno::FsResult;
-use crate::inode::Inode;
+use crate::file::inode::Inode;
+use crate::write::flusher::RETRY_MIN;
 
 /// Recalls answered together.
 pub(super) const RECALLS_MAX: usize = 256;
@@ -69,7 +69,7 @@ impl Upkeep {
             let covered = self.cx.session().recall_covered();
             {
                 let mut state = ahead.lock();
-                state.wishes.proposing(&directories);
+                state.policy.proposing(&directories);
                 wanted.iter().for_each(|recall| state.returned(*recall));
             }
             ahead.wake();
@@ -83,7 +83,7 @@ impl Upkeep {
                 }
                 // Not before: the next grant would go back with them.
                 let ahead = &upkeep.cx.coherence.ahead;
-                ahead.lock().wishes.proposed(&directories);
+                ahead.lock().policy.proposed(&directories);
             });
         }
     }

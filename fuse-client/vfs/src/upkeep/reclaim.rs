@@ -10,7 +10,7 @@ use meta_client::{ClientError, Recalled, Session};
 use tokio::time::sleep;
 
 use super::Upkeep;
-use crate::data::write::flusher::RETRY_MIN;
+use crate::write::flusher::RETRY_MIN;
 
 /// The files that a round of reclaims left without a delegation.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Upkeep;
 use crate::errno::{Errno, FsResult};
-use crate::inode::Inode;
+use crate::file::inode::Inode;
 use crate::types::KERNEL_LIFETIME_MAX;
 
 /// Requests that are under way together. They share frames and leadership checks.

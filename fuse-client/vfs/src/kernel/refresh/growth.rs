@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Offer, Purpose, Refresher};
-use crate::coherence::view::{Pages, Version};
+use crate::cache::coherence::view::{Pages, Version};
 use crate::errno::FsResult;
 
 /// The pause before each look at the kernel's size. Most notifications return before the first.

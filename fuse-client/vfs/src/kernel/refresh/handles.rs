@@ -7,8 +7,8 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 
 use super::{Failure, Purpose, Query, Refresher};
+use crate::cache::coherence::view::{Pages, Writer};
 use crate::cancel;
-use crate::coherence::view::{Pages, Writer};
 use crate::errno::{Errno, FsResult};
 use crate::kernel::file::Opened;
 use crate::types::Entry;

@@ -12,9 +12,9 @@ use heliofs_proto::task::SpawnBoxed;
 use tokio::time::{sleep, timeout};
 
 use super::{Failure, Offer, Purpose, Refresher};
-use crate::coherence::view::Writer;
-use crate::data::handle::FileHandle;
+use crate::cache::coherence::view::Writer;
 use crate::errno::FsResult;
+use crate::file::handle::FileHandle;
 
 /// How long a read waits for the smaller size. A local write that waits for the read's page holds
 /// the inode lock, and then nothing can change the size.

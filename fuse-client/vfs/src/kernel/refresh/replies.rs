@@ -8,7 +8,7 @@ use heliofs_proto::v1::{self, FileKind};
 use tokio::time::timeout;
 
 use super::Refresher;
-use crate::coherence::view::Writer;
+use crate::cache::coherence::view::Writer;
 use crate::errno::FsResult;
 use crate::types::Entry;
 

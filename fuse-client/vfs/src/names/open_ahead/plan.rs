@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::waste::Waste;
+use crate::cache::waste::Waste;
 
 /// Requests that begin together, so that they share a task and a frame.
 const BATCH: usize = 16;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::waste::Waste;
+use crate::cache::waste::Waste;
 
 /// How many directories ahead of the program are listed, and the most listings that it can save up.
 const AHEAD_MAX: usize = 64;

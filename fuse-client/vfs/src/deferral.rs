@@ -1,0 +1,6 @@
+//! Deferred operations.
+
+pub(crate) mod close;
+pub mod directories;
+pub(crate) mod queue;
+pub mod staging;

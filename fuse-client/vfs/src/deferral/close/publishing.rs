@@ -1,0 +1,129 @@
+//! Commits a small file in one batch with the rename that publishes it, outside delegated
+//! directories. Nothing is deferred: the caller waits for one round of the cluster instead of two.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::inline::COMMAND_BYTES_MAX;
+use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, CORE_LEVEL_SMALL_DATA};
+use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::{self, change};
+use meta_client::ClientError;
+
+use crate::cancel;
+use crate::context::Changed;
+use crate::errno::{Errno, FsResult};
+use crate::file::buffer::batches::Upload;
+use crate::file::inode::Inode;
+use crate::file::unflushed::Sealed;
+use crate::write::Data;
+use crate::write::flush::{FilePart, Group, Placed};
+
+/// All of a file's dirty data, in one inline commit.
+struct Whole<'a> {
+    part: FilePart<'a>,
+    sealed: Sealed,
+}
+
+impl Data {
+    /// Returns `None` if `rename` has certainly not taken effect. The caller then flushes and
+    /// renames separately, which also handles every verdict.
+    pub(crate) async fn commit_with(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        rename: v1::Change,
+    ) -> FsResult<Option<Changed>> {
+        if !self.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) || !self.may_defer(inode) {
+            return Ok(None);
+        }
+        // Whoever has this lock may be waiting for an upload.
+        let Ok(changing) = inode.changing.try_lock() else {
+            return Ok(None);
+        };
+        self.storage.sync_removed(inode.ino).await?;
+        cancel::check()?;
+        let Some(whole) = self.seal_whole(inode)? else {
+            return Ok(None);
+        };
+        let renamed = self.propose_with(whole, rename).await;
+        drop(changing);
+        self.settle(inode);
+        renamed
+    }
+
+    fn seal_whole<'a>(self: &Arc<Self>, inode: &'a Arc<Inode>) -> FsResult<Option<Whole<'a>>> {
+        if !self.seal_for_queue(inode) {
+            return Ok(None);
+        }
+        let mut state = inode.state();
+        if !state.data.may_queue()
+            || !state.data.is_sealed_inline()
+            || state.data.deferral.queued().is_some()
+        {
+            return Ok(None);
+        }
+        let sealed = state.data.sealed();
+        let mut group = Group::default();
+        for (number, upload) in state.data.begin_commit(sealed) {
+            let Upload::Inline(frames) = upload else {
+                return Ok(None);
+            };
+            let (placed, pieces) = (Placed::Inline(frames), state.data.batches().pieces(number));
+            let extents = self.extents_of(&placed, &pieces)?;
+            group.add(inode, number, &placed, &pieces, extents);
+        }
+        if group.extents > COMMIT_EXTENTS_MAX || group.inline_bytes > COMMAND_BYTES_MAX {
+            return Ok(None);
+        }
+        Ok(group.files.pop().map(|part| Whole { part, sealed }))
+    }
+
+    async fn propose_with(
+        &self,
+        mut whole: Whole<'_>,
+        rename: v1::Change,
+    ) -> FsResult<Option<Changed>> {
+        let (inode, generation) = (whole.part.inode, self.cx.generation());
+        let build = |entry: &_| {
+            let commit = v1::Change {
+                op: Some(change::Op::Commit(self.file_commit(&mut whole.part, entry))),
+                accepts_terms: true,
+                ..v1::Change::default()
+            };
+            let rename = v1::Change {
+                undeferred: true,
+                ..rename
+            };
+            // The cluster remembers one ID for each mount, which belongs to its deferred operations.
+            let changes = vec![commit, rename];
+            Op::Batch(v1::Batch { changes, id: 0 })
+        };
+        let answer = self.outbox.commit_as(&[inode.ino], build).await;
+        let (reply, at) = match answer {
+            Ok((reply, at)) if reply.error() == FsError::None && reply.applied > 0 => (reply, at),
+            Ok(_) | Err(ClientError::Verdict(_)) => {
+                inode.state().data.not_committed();
+                return Ok(None);
+            }
+            Err(error) => {
+                self.refused(inode, None, &error);
+                self.cx.metrics.flush_failures.inc();
+                inode.state().data.health.retry_soon(Instant::now());
+                return Err(error.into());
+            }
+        };
+        let file = reply.files.first().ok_or(Errno::IO)?;
+        let attr = file.attr.ok_or(Errno::IO)?;
+        self.committed(&whole.part, &attr, (at, generation));
+        let mut state = inode.state();
+        state.quota_room = file.quota_room.unwrap_or(u64::MAX);
+        state.data.stored(whole.sealed);
+        let is_renamed = reply.applied > 1;
+        Ok(is_renamed.then_some(Changed {
+            reply,
+            at,
+            generation,
+        }))
+    }
+}
