@@ -8,6 +8,7 @@ from closes import Closes, Script
 from covers import Chmods, Covers
 from leases import Leases, Writes
 from maps import Maps
+from names import Edits, Names
 from protocol import Protocol
 from quota import Quota
 from records import Records
@@ -119,6 +120,7 @@ SCENES: dict[str, Case | Script | Writes | Chmods] = {
     "leases": Writes(3),
     # The holder of a directory changes the mode of a file that another mount has cached.
     "covers": Chmods(3),
+    "own-names": Edits(3),
 }
 
 
@@ -167,6 +169,10 @@ VARIANTS = {
     "hasty-open": Variant("cached", "old copy", Rules(open_waits=False)),
     "hold-waits": Variant("cached-calls", "for ever", Rules(hold_waits=True)),
     # Covered files.
+    "edit-at-reply": Variant("own-names", "denies a name", Rules(edits_before_sending=False)),
+    "lease-overtakes": Variant("own-names", "denies a name", Rules(pending_commands_count=False)),
+    "late-removal": Variant("own-names", "denies a name", Rules(replies_are_compared=False)),
+    "session-keeps": Variant("own-names", "denies a name", Rules(keeping_ends_with_stream=False)),
     "mode-stays": Variant("covers", "old mode", Rules(cover_invalidates=False)),
     "hasty-cover": Variant("covers", "old mode", Rules(cover_waits=False)),
     "mode-in-flight": Variant("covers", "old mode", Rules(cover_voids_responses=False)),
@@ -221,13 +227,15 @@ VARIANTS = {
 }
 
 
-def build(variant: Variant, quick: bool) -> Protocol | Closes | Leases | Covers:
+def build(variant: Variant, quick: bool) -> Protocol | Closes | Leases | Covers | Names:
     """A quick search still finds each counter-example: only scenes that must hold become smaller."""
     case = SCENES[variant.scene]
     if isinstance(case, Script):
         return Closes(variant.rules, case)
     if isinstance(case, Chmods):
         return Covers(variant.rules, case)
+    if isinstance(case, Edits):
+        return Names(variant.rules, case)
     if isinstance(case, Writes):
         return Leases(variant.rules, case)
     changes = case.quick if quick and not variant.breaks else variant.changes or case.scene.changes

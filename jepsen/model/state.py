@@ -52,6 +52,11 @@ class Rules:
     drop_overtakes: bool = True  # A Drop also voids an answer that is on its way to the kernel.
     return_drops: bool = True  # A mount drops everything after a silence, and at a new leader.
     refusal_drops: bool = True  # A mount drops what its refused change has changed.
+    # A directory's read lease that outlasts its mount's own commands.
+    edits_before_sending: bool = True
+    pending_commands_count: bool = True
+    replies_are_compared: bool = True
+    keeping_ends_with_stream: bool = True
     # The files that the delegation of a directory covers.
     cover_invalidates: bool = True  # Other mounts are told to drop their attributes.
     cover_waits: bool = True  # The holder gets the listing when they have confirmed that, or are out of contact.

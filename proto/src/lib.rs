@@ -12,6 +12,7 @@
 mod access;
 mod attributes;
 pub mod clock;
+mod entries;
 pub mod error;
 pub mod ids;
 pub mod inline;

@@ -33,6 +33,8 @@ const RENEWED_WITHIN: Duration = Duration::from_secs(10);
 /// See the module.
 pub(crate) struct Context {
     pub(crate) session: ArcSwap<Session>,
+    /// The session in use, or the next one while that takes over.
+    pub(crate) newest: tokio::sync::watch::Sender<Session>,
     /// Rung when a new session has taken over.
     pub(crate) renewals: tokio::sync::Notify,
     pub(crate) volume: VolumeId,
@@ -63,6 +65,7 @@ impl Context {
         let (lines, written) = tokio::sync::mpsc::channel(paths::LINES_MAX);
         let cx = Arc::new(Self {
             volume: session.volume_id(),
+            newest: tokio::sync::watch::Sender::new(session.clone()),
             session: ArcSwap::from_pointee(session),
             renewals: tokio::sync::Notify::new(),
             coherence,
@@ -82,6 +85,11 @@ impl Context {
 
     pub(crate) fn session(&self) -> Session {
         Session::clone(&self.session.load())
+    }
+
+    /// The session in which recalls are handled.
+    pub(crate) fn newest_session(&self) -> Session {
+        self.newest.borrow().clone()
     }
 
     /// The time of a change that is made now.
@@ -156,9 +164,9 @@ impl Context {
         changed.generation == self.generation()
     }
 
-    /// Attributes as this mount shows them: with uncommitted data, and with what was answered ahead.
+    /// Attributes as this mount shows them: with uncommitted data, and with deferred operations.
     pub(crate) fn show(&self, attr: v1::Attr) -> v1::Attr {
-        let known = || self.coherence.ahead.lock().known(attr.ino);
+        let known = || self.coherence.local(attr.ino).attr;
         let mut shown = known().unwrap_or(attr);
         if shown.kind() != v1::FileKind::File {
             return shown;

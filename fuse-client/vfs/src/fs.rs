@@ -1,15 +1,5 @@
-//! The file system on a session and a segment store, without FUSE. [`Fs`] maps calls to its parts, each of which uses only those above it:
-//!
-//! | part | what it has |
-//! |---|---|
-//! | `types`, `meta_cache`, `staging`, `buffer`, `ledger`, `inode`, `deferred` | state, without network I/O |
-//! | `coherence` | all cached state, and its invalidation |
-//! | `context` | session, caches, options |
-//! | `outbox` | held directories, and the changes on their way to the cluster |
-//! | `data` | buffers, staging, the bucket |
-//! | `names` | open directories; names and attributes |
-//! | `kernel` | open files, locks, remembered paths |
-//! | `upkeep` | the tasks beside the calls |
+//! The file system on a session and a segment store, without FUSE. [`Fs`] maps calls to its parts.
+//! ARCHITECTURE.md lists their layers.
 //!
 //! Operations wait through failovers within the session's deadline.
 
@@ -23,14 +13,20 @@ pub mod warmup;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use blockstore::{SegmentStore, StoreError};
 use bytes::Bytes;
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
+use parking_lot::Mutex;
 
-use crate::cache::coherence::Coherence;
+use crate::cache::coherence::{Coherence, Mode};
+use crate::context::storage::Storage;
+use crate::deferral::Deferral;
+use crate::write::inline::InlinePolicy;
+
 use crate::cancel;
 use crate::context::Context;
 use crate::errno::FsResult;
@@ -49,6 +45,7 @@ use crate::names::xattr::SetXattrHow;
 use crate::options::FsOptions;
 use crate::outbox::Outbox;
 use crate::recovery::ledger::{Created, Flag};
+use crate::recovery::log::operations::QueueLog;
 use crate::recovery::resume::Recovery;
 use crate::recovery::staging::Staging;
 use crate::types::AttrChange;
@@ -64,11 +61,13 @@ pub use crate::types::{Caller, Entry, KERNEL_LIFETIME_MAX};
 /// See the module. Shared by `Arc`.
 pub struct Fs {
     pub(crate) cx: Arc<Context>,
-    outbox: Arc<Outbox>,
+    pub(crate) outbox: Arc<Outbox>,
     pub(crate) data: Arc<Data>,
     names: Arc<Names>,
     pub(crate) kernel: Arc<Kernel>,
     pub(crate) upkeep: Arc<Upkeep>,
+    /// Stands for the queue in the recovery log of a client without deferral.
+    pub(crate) empty_queue: Mutex<QueueLog>,
 }
 
 impl std::fmt::Debug for Fs {
@@ -76,6 +75,17 @@ impl std::fmt::Debug for Fs {
         f.debug_struct("Fs")
             .field("volume", &self.cx.volume)
             .finish_non_exhaustive()
+    }
+}
+
+fn mode_of(cx: &Context, storage: &Storage) -> Mode {
+    let is_inherited = cx.coherence.inherits_operations.load(Ordering::Relaxed);
+    if cx.options.defer_names {
+        Mode::DefersNames
+    } else if cx.options.defer_close || storage.staging.is_some() || is_inherited {
+        Mode::DefersData
+    } else {
+        Mode::Default
     }
 }
 
@@ -92,8 +102,11 @@ impl Fs {
     ) -> Arc<Self> {
         let (abandoned, unnamed) = tokio::sync::mpsc::unbounded_channel();
         let cx = Context::start(runtime, session, coherence, options, metrics);
-        let outbox = Outbox::new(&cx);
-        let data = Data::new(&outbox, store, staging, abandoned);
+        let (storage, inline) = (Storage::new(&cx, store, staging), InlinePolicy::new(&cx));
+        let mode = *cx.coherence.mode.get_or_init(|| mode_of(&cx, &storage));
+        let deferral = (mode != Mode::Default).then(|| Deferral::new(&cx, &storage, &inline));
+        let outbox = Outbox::new(&cx, deferral);
+        let data = Data::new(&outbox, storage, inline, abandoned);
         let names = Names::new(&data);
         let kernel = Kernel::new(&names);
         let upkeep = Upkeep::start(&kernel, unnamed);
@@ -104,6 +117,7 @@ impl Fs {
             names,
             kernel,
             upkeep,
+            empty_queue: Mutex::default(),
         })
     }
 
@@ -418,7 +432,7 @@ impl Fs {
         self.kernel.file(handle)
     }
 
-    /// Opens a file. Asks the server unless its directory is held, so that the last close or fsync anywhere is seen.
+    /// Opens a file. It shows the last close or fsync on any client.
     pub async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {
         self.kernel.open(ino, how, caller).await
     }
@@ -438,8 +452,8 @@ impl Fs {
             .await
     }
 
-    /// close(2) of one of the file's descriptors. Returns at once under the file's write lease: the data is stored within the
-    /// flush age, or when another mount asks for the file. Without the lease, once it is stored and committed.
+    /// close(2) of one of the file's descriptors. Returns when the data is stored and committed.
+    /// With [`FsOptions::defer_close`] it may return earlier, under the file's write delegation.
     pub async fn close(&self, file: &FileHandle) -> FsResult<()> {
         self.kernel.close(file).await
     }

@@ -1,6 +1,6 @@
 //! What the kernel has of the file system: open files with their locks, and paths that it remembers while others change them.
 //!
-//! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy; [`lock`]: fcntl and flock locks
+//! - [`file`]: open, release; `close`: what it flushes; [`content`]: write, sync, fallocate, copy; [`lock`]: fcntl and flock locks
 //! - `write_space`: makes a write fail if it does not fit; `holes`: seeks, and what `fallocate` needs
 //! - `reopen`: opens by a path that another mount has changed meanwhile
 //! - `bind_mounts`: removed files that it still shows

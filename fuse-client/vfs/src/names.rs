@@ -1,6 +1,7 @@
-//! Names and attributes: answered from what is held or cached, or by the cluster.
+//! Names and attributes: served from the caches or by the cluster.
 //!
 //! - [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings; `walk`: lists ahead
+//! - `leasing`: requests the read lease of a directory in which programs create names
 //! - `open_ahead`: requests the read leases of listed files before they are opened
 //! - [`attr`]: getattr, setattr; `atime`: access times; [`xattr`]: extended attributes and ACLs
 //! - `publish`: commits data before its name; `sync`: `fsync` of a directory, and `syncfs`
@@ -9,6 +10,7 @@ mod atime;
 pub mod attr;
 pub mod dir;
 mod keep;
+mod leasing;
 pub mod namespace;
 mod open_ahead;
 mod publish;
@@ -34,6 +36,7 @@ pub(crate) struct Names {
     pub(crate) data: Arc<Data>,
     pub(crate) dirs: Handles<DirHandle>,
     pub(crate) atime_updates: atime::AtimeUpdates,
+    leasing: Mutex<leasing::Policy>,
     walk: Mutex<walk::Walk>,
     open_plan: Mutex<open_ahead::Plan>,
 }
@@ -46,6 +49,7 @@ impl Names {
             data: data.clone(),
             dirs: Handles::default(),
             atime_updates: atime::AtimeUpdates::default(),
+            leasing: Mutex::default(),
             walk: Mutex::default(),
             open_plan: Mutex::default(),
         })

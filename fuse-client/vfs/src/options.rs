@@ -31,9 +31,9 @@ pub struct FsOptions {
     /// `close` may return before the commit if the mount has the write delegation, reserved space
     /// and a short backlog. Otherwise it waits until the data is committed.
     pub defer_close: bool,
-    /// Changes in held directories are answered at once; otherwise a hold only saves asking for names that are missing.
+    /// Request directory delegations, and acknowledge namespace operations there before they commit.
     pub defer_names: bool,
-    /// After so many changes of names in quick succession, the mount asks for the directories that they are made in.
+    /// With `defer_names`, delegations are requested after this many operations in quick succession.
     pub burst_changes: u32,
     /// Largest read-ahead window of an open file, bytes; 0 turns read-ahead off. Below it the link to the bucket decides.
     pub read_ahead_bytes_max: u64,

@@ -107,7 +107,8 @@ impl Shutdown {
             earlier.retain(|ino| fs.coherence().inodes.lost(*ino).is_some());
             lost.append(&mut earlier);
             // Changes of names that were answered, and are known to be lost, or not known to be there.
-            lost.extend(fs.coherence().ahead.lock().lost());
+            lost.extend(fs.coherence().ledger.with(Flag::Unmount));
+            lost.extend(fs.outbox.deferral.iter().flat_map(|it| it.pending()));
             lost.sort_unstable();
             lost.dedup();
             let (lost, ()) = futures::join!(
@@ -212,7 +213,7 @@ async fn store(
         enough.run_until_cancelled(tokio::time::sleep(PAUSE)).await;
     }
     let mut missing = left(fs, fs.data.held_since(began), in_bucket()).await;
-    missing.extend(fs.coherence().ahead.lock().unsettled());
+    missing.extend(fs.outbox.deferral.iter().flat_map(|it| it.pending()));
     missing.sort_unstable();
     missing.dedup();
     Stored { missing, lost }

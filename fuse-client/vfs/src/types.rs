@@ -143,3 +143,20 @@ impl AttrChange {
         }
     }
 }
+
+/// What a deferring client knows of an inode before the cluster does. Other clients know nothing.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LocalInode {
+    /// Its attributes with the deferred operations applied.
+    pub(crate) attr: Option<v1::Attr>,
+    /// The delegated directory that has its first name.
+    pub(crate) parent: Option<u64>,
+    /// The position that these facts build on.
+    pub(crate) at: Position,
+    /// A deferred operation on it has no outcome yet.
+    pub(crate) is_pending: bool,
+    /// It came with the listing of a delegation, and has not been opened since.
+    pub(crate) is_unopened: bool,
+    /// Its delegation is being requested.
+    pub(crate) is_requested: bool,
+}

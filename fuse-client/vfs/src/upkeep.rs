@@ -26,11 +26,10 @@ mod space;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::task::SpawnBoxed;
-use heliofs_proto::tick::Ticks;
 use meta_client::{Event, Session};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
@@ -38,14 +37,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::kernel::Kernel;
-use crate::outbox::{Fate, Outbox};
+use crate::outbox::Outbox;
 use crate::recovery::inherited;
 use crate::types::KERNEL_LIFETIME_MAX;
 use crate::write::Data;
 use crate::write::flusher::Flusher;
-
-/// How often open files and unused delegations are reported.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// Pause between two attempts to begin a session anew.
 const RENEW_PAUSE: Duration = Duration::from_millis(500);
@@ -91,13 +87,12 @@ impl Upkeep {
         if options.read_only {
             return upkeep;
         }
-        let files = data.clone();
-        runtime.spawn_boxed(outbox.clone().run_ahead(move |fate| match fate {
-            Fate::Orphaned(ino) => files.orphaned(ino),
-            Fate::Committed(op, at) => files.queued_commit_applied(op, at),
-            Fate::Trashed(ino) => files.trashed(ino),
-            Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
-        }));
+        if let Some(deferral) = &outbox.deferral {
+            let upkeep = upkeep.clone();
+            deferral.start(data, move |covered| {
+                Box::pin(upkeep.clone().uncover(covered))
+            });
+        }
         runtime.spawn_boxed(Flusher::new(data).run());
         if let Some(buffer) = cx.coherence.inodes.shared.get() {
             cx.spawn_until_stop(inherited::run_release(buffer.clone()));
@@ -106,10 +101,8 @@ impl Upkeep {
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_holder_notices());
         cx.spawn_until_stop(upkeep.clone().run_reclaims());
-        cx.spawn_until_stop(upkeep.clone().run_returns());
         cx.spawn_until_stop(upkeep.clone().run_feature_version());
         cx.spawn_until_stop(upkeep.clone().run_space());
-        runtime.spawn_boxed(upkeep.clone().run_reports());
         if let Some(options) = options.compaction.clone() {
             runtime.spawn_boxed(upkeep.clone().run_compaction(options));
         }
@@ -119,22 +112,6 @@ impl Upkeep {
     /// Waits for `work`. `None`: the mount has ended first.
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.cx.stop.run_until_cancelled(work).await
-    }
-
-    /// Tells the server of what stays open, or is unused.
-    async fn run_reports(self: Arc<Self>) {
-        let mut tick = Ticks::new(REPORT_EVERY);
-        let mut began = Instant::now();
-        while self.unless_stopped(tick.tick()).await.is_some() {
-            self.outbox.return_unused();
-            // A mount that is cut off loses its directories to others, who may remove what it reads.
-            match self.cx.session().tell_opens(|_, since| since < began).await {
-                Ok(()) => began = Instant::now(),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot report open files to the cluster yet")
-                }
-            }
-        }
     }
 
     /// The kernel serves reads of open files from its pages for one more lease: a cluster that is slow for a moment goes on pushing

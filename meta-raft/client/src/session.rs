@@ -210,6 +210,13 @@ pub trait Watcher: Send + Sync {
         false
     }
 
+    /// Whether the watcher's owner wants read leases of the directories that it changes, instead of
+    /// write delegations. It is asked before each command.
+    #[doc(hidden)]
+    fn leases_names(&self) -> bool {
+        false
+    }
+
     /// Everything that programs were told is written is to be stored: then call [`Session::stored`] with this number. `false`:
     /// nothing is ever held back here.
     fn store_all(&self, call: u64) -> bool {

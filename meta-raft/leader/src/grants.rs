@@ -58,6 +58,16 @@ impl Post<'_> {
     }
 }
 
+/// An inode that has changed lately, so that a lease would only be recalled.
+#[derive(Clone, Copy)]
+struct Contention {
+    until: Instant,
+    /// The session whose last changes would have kept its own lease, or [`NOBODY`].
+    keeper: u64,
+    /// For that session only the other changes count.
+    keeper_until: Instant,
+}
+
 /// The grants of one volume.
 pub(crate) struct Grants {
     /// Its holders are sessions, because a client's caches outlive its stream.
@@ -65,8 +75,7 @@ pub(crate) struct Grants {
     pub(crate) debts: Debts,
     /// Until then, a kernel may use what an earlier leader granted and this one does not follow.
     unknown_until: Option<Instant>,
-    /// By inode, until when it gets no lease.
-    contended: HashMap<u64, Instant>,
+    contended: HashMap<u64, Contention>,
     /// What a response about an inode waits for.
     inodes: HashMap<u64, Barrier>,
     /// What the reply to a command waits for, by its position.
@@ -169,7 +178,9 @@ impl Grants {
 
     /// Whether `ino` may be leased now. A return could not be told from that of an earlier lease.
     pub(crate) fn may_lease(&self, session: u64, ino: u64, now: Instant) -> bool {
-        self.contended.get(&ino).is_none_or(|until| *until <= now)
+        let is_over =
+            |it: &Contention| it.until <= now || it.keeper == session && it.keeper_until <= now;
+        self.contended.get(&ino).is_none_or(is_over)
             && self.debts.request(session, Cached::Lease(ino)).is_none()
     }
 
@@ -202,19 +213,35 @@ impl Grants {
         self.recall_from_others(ino, NOBODY, NOBODY, post);
     }
 
-    /// Session `by` has changed `inos` together, or may do so at any moment from now on. `earlier`
-    /// holds what the change depends on. Returns what it has to wait for in all.
+    /// Session `by` has changed `inos` together, or may do so at any moment from now on. It keeps
+    /// its leases of `kept`. `earlier` holds what the change depends on. Returns what it has to wait
+    /// for in all.
     pub(crate) fn change(
         &mut self,
         inos: impl Iterator<Item = u64> + Clone,
-        by: u64,
+        (by, kept): (u64, &[u64]),
         earlier: Barrier,
         post: Post<'_>,
     ) -> Barrier {
         for ino in inos.clone() {
-            let is_contended = self.contended.get(&ino).is_some_and(|it| post.now < *it);
-            if self.recall_from_others(ino, by, NOBODY, post) || is_contended {
-                self.contended.insert(ino, post.now + CONTENDED_FOR);
+            let keeper = if kept.contains(&ino) { by } else { NOBODY };
+            let last = self.contended.get(&ino).copied();
+            let last = last.filter(|it| post.now < it.until);
+            if self.recall_from_others(ino, by, keeper, post) || last.is_some() {
+                let keeper_until = match last {
+                    Some(last) if last.keeper == keeper => last.keeper_until,
+                    Some(last) => last.until,
+                    None => post.now,
+                };
+                let until = post.now + CONTENDED_FOR;
+                self.contended.insert(
+                    ino,
+                    Contention {
+                        until,
+                        keeper,
+                        keeper_until,
+                    },
+                );
             }
         }
         self.hide(inos, earlier, post.now)
@@ -325,6 +352,6 @@ impl Grants {
         self.debts.prune(now);
         self.interest.expire_followers(now);
         self.removals.prune(now);
-        self.contended.retain(|_, until| now < *until);
+        self.contended.retain(|_, it| now < it.until);
     }
 }

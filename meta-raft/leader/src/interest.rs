@@ -179,6 +179,12 @@ impl Effects {
         self.0.iter().map(|(ino, _)| *ino)
     }
 
+    /// The entries that have changed in a directory.
+    pub(crate) fn names(&self, directory: u64) -> impl Iterator<Item = &Bytes> {
+        let effects = self.0.iter().filter(move |(ino, _)| *ino == directory);
+        effects.flat_map(|(_, effect)| &effect.names)
+    }
+
     fn entry(&mut self, ino: u64) -> &mut Effect {
         let found = self.0.iter().position(|(known, _)| *known == ino);
         let at = found.unwrap_or_else(|| {

@@ -242,7 +242,14 @@ impl SessionStream {
             let mut begin_chore =
                 |chore| work.begin(weight, self.clone().chore(id, weight, chore).boxed());
             match body {
-                Body::Command(command) => self.admit_command(id, command, work),
+                Body::Command(command) => {
+                    if wishes.wants_read_lease
+                        && let Some(mut soft) = self.soft()
+                    {
+                        soft.sessions.keep_leases(self.session, command.sequence);
+                    }
+                    self.admit_command(id, command, work);
+                }
                 Body::ReturnLease(returned) => {
                     let lease = returned.lease.unwrap_or_default();
                     if let Some(mut soft) = self.soft() {

@@ -2,7 +2,7 @@
 //!
 //! **What a cached thing is worth.**
 //! - Attributes, pages and names that exist are used until the server says that they have changed.
-//! - That a name does not exist is known of directories that are this mount's alone, and under the session's read leases. The kernel
+//! - That a name does not exist is known under the session's read leases, and in delegated directories. The kernel
 //!   can't be made to forget such an answer while it makes something in that directory, so it may keep one only for a moment.
 //! - An open and a lock grant return when the kernel has the file's current size, permissions and content. `view` records what it
 //!   has, and `kernel::refresh` corrects that.
@@ -61,12 +61,12 @@ use crate::cache::invalidation::Device;
 use crate::cache::meta_cache::{MetaCache, position_of};
 use crate::cache::nameless::Nameless;
 use crate::cache::notices::{Notices, Outdated};
-use crate::deferral::directories::DelegatedDirectories;
+use crate::deferral::DelegatedDirectories;
 use crate::file::buffer::budget::Budget;
 use crate::file::inode::{InodeTable, Privileges};
 use crate::recovery::ledger::Ledger;
 use crate::recovery::log::RecoveryLog;
-use crate::types::KERNEL_LIFETIME_MAX;
+use crate::types::{KERNEL_LIFETIME_MAX, LocalInode};
 
 pub use crate::cache::invalidation::EntryNotifier;
 
@@ -142,6 +142,17 @@ impl Told {
     }
 }
 
+/// What a client acknowledges before it commits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Mode {
+    /// Nothing, so it has no deferral layer.
+    Default,
+    /// Closed or staged data, or only what a predecessor has left.
+    DefersData,
+    /// Namespace operations too, so it requests directory delegations.
+    DefersNames,
+}
+
 /// See the module. Made before the session, which it watches.
 pub struct Coherence {
     /// Attributes and names.
@@ -152,6 +163,10 @@ pub struct Coherence {
     pub inodes: InodeTable,
     /// Directories that are this mount's alone.
     pub ahead: DelegatedDirectories,
+    /// Set when the file system starts.
+    pub(crate) mode: OnceLock<Mode>,
+    /// A crashed worker has left deferred operations.
+    pub(crate) inherits_operations: AtomicBool,
     pub(crate) ledger: Arc<Ledger>,
     /// Memory for uncommitted data.
     pub budget: Arc<Budget>,
@@ -208,6 +223,8 @@ impl Coherence {
             nameless: Nameless::default(),
             inodes: InodeTable::with_ledger(budget.clone(), ledger.clone()),
             ahead,
+            mode: OnceLock::new(),
+            inherits_operations: AtomicBool::new(false),
             ledger,
             budget,
             open_dirs: Mutex::default(),
@@ -232,6 +249,15 @@ impl Coherence {
             notified,
             holder_notices: Mutex::new(Some(holder_notices)),
         })
+    }
+
+    /// `None` unless the client has the deferral layer.
+    pub(crate) fn delegated(&self) -> Option<&DelegatedDirectories> {
+        (self.mode.get() != Some(&Mode::Default)).then_some(&self.ahead)
+    }
+
+    pub(crate) fn local(&self, ino: u64) -> LocalInode {
+        self.delegated().map(|it| it.inode(ino)).unwrap_or_default()
     }
 
     pub(crate) fn log(&self) -> RecoveryLog {
@@ -438,7 +464,8 @@ impl Coherence {
     /// found, and leaves outdated ones to the refresh. Returns whether an open may keep the pages.
     pub(crate) fn check_pages(&self, ino: u64, data_seq: u64, truncates: bool) -> bool {
         // The cache has no entry for a new file while its operations are queued.
-        let is_own = self.ahead.lock().is_written_only_here(ino, data_seq);
+        let is_own =
+            (self.delegated()).is_some_and(|it| it.lock().is_written_only_here(ino, data_seq));
         // Under this lock, a concurrent call that finds the new version also finds the doubt.
         let view = self.views.get(ino);
         if view.is_some() {
@@ -510,7 +537,7 @@ impl Coherence {
     /// generation must change first, so that a directory which is being requested is either
     /// delegated by now or declined.
     fn suspend(&self) {
-        self.ahead.suspend();
+        self.delegated().inspect(|it| it.suspend());
         for inode in self.inodes.all() {
             inode.suspend_content();
         }
@@ -642,7 +669,7 @@ impl Watcher for Coherence {
         if let Some(attr) = &invalidation.current {
             self.cache.put_attr(self.cache.generation(), attr, at);
         }
-        self.ahead.outdated(ino);
+        self.delegated().inspect(|it| it.outdated(ino));
         let mut drops_pages = invalidation.content && !invalidation.untracked;
         let is_about_it = invalidation.content || invalidation.attr;
         if is_about_it && let Some(inode) = self.inodes.get(ino) {
@@ -726,6 +753,10 @@ impl Watcher for Coherence {
 
     fn flushes_files(&self) -> bool {
         true
+    }
+
+    fn leases_names(&self) -> bool {
+        self.mode.get().is_some_and(|it| *it != Mode::DefersNames)
     }
 
     fn store_all(&self, call: u64) -> bool {

@@ -393,11 +393,6 @@ impl MetaCache {
         }
     }
 
-    /// Whether all names of the directory are known.
-    pub(crate) fn is_complete(&self, ino: u64) -> bool {
-        self.lock_shard(ino).dir(ino).is_some_and(|it| it.complete)
-    }
-
     /// The value of an extended attribute (`Some(None)`: it isn't set), if known.
     pub fn xattr(&self, ino: u64, name: &[u8]) -> Option<Option<Bytes>> {
         let mut shard = self.lock_shard(ino);

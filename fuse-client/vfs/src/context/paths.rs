@@ -59,7 +59,10 @@ impl Context {
     /// Where these inodes are, from the volume's root; without those of which nobody can tell now.
     pub(crate) async fn paths(&self, inos: &[u64]) -> HashMap<u64, String> {
         let mut names = self.coherence.cache.names();
-        names.extend(self.coherence.ahead.lock().names());
+        names.extend(match self.coherence.delegated() {
+            Some(delegated) => delegated.lock().names(),
+            None => self.coherence.ledger.uncreated(),
+        });
         // Up to the root, or to where the cluster has to be asked.
         let climbed = inos.iter().map(|ino| (*ino, climb(&names, *ino)));
         let climbed: Vec<(u64, (u64, String))> = climbed.collect();

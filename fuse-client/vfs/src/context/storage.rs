@@ -114,7 +114,13 @@ impl Storage {
     /// A bucket that can't be reached is no failure of this file: its data is staged, or will be within the flush age, and sync
     /// succeeds.
     pub(crate) fn goes_on_without_the_bucket(&self, state: &FileState) -> bool {
-        self.stages() && !state.data.staged.records().iter().any(|it| it.is_damaged())
+        self.stages()
+            && !state
+                .data
+                .staged()
+                .records()
+                .iter()
+                .any(|it| it.is_damaged())
     }
 
     /// Before a file's content is changed, and before that is confirmed: the next mount must not find records of what it was.

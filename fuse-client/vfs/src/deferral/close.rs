@@ -1,17 +1,66 @@
-//! Acknowledges dirty data before its commit, for an early `close` or a queued commit.
+//! Acknowledges dirty data before its commit, for an early `close`, a staged `fsync` or a queued commit.
+//!
+//! - `backlog` and `rate`: whether the upload is sure to succeed soon
+//! - `queued`: commits small data in a batch; `publishing`: together with its rename
 
-pub(crate) mod backlog;
+pub(super) mod backlog;
 mod publishing;
-mod queued;
+pub(super) mod queued;
 mod rate;
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use self::backlog::Backlog;
+use super::queue::turn::QueueHandle;
+use crate::context::Context;
+use crate::file::handle::FileHandle;
 use crate::file::inode::Inode;
 use crate::write::Data;
 
-impl Data {
+/// See the module.
+pub(crate) struct Closes {
+    cx: Arc<Context>,
+    queue: QueueHandle,
+    backlog: Arc<Backlog>,
+}
+
+impl Closes {
+    pub(super) fn new(queue: &QueueHandle, backlog: &Arc<Backlog>) -> Arc<Self> {
+        Arc::new(Self {
+            cx: queue.cx.clone(),
+            queue: queue.clone(),
+            backlog: backlog.clone(),
+        })
+    }
+
+    /// Whether a `close` may return without a flush.
+    pub(crate) async fn acknowledge(&self, data: &Data, file: &FileHandle) -> bool {
+        let inode = &file.inode;
+        let is_stored = {
+            let state = inode.state();
+            state.data.is_empty() && state.data.health.lost().is_none()
+        };
+        if is_stored && self.cx.options.defer_close {
+            return true;
+        }
+        if !self.may_defer(inode) {
+            return false;
+        }
+        // Such a close acknowledges nothing new.
+        if !file.is_writable || inode.state().data.closes().is_closed() {
+            return true;
+        }
+        // The rename or `fsync` of a directory finds closed files by their recorded parent.
+        if inode.is_linked.load(Ordering::Relaxed) {
+            return false;
+        }
+        self.backlog.backlog_admits(inode).await && self.promise(data, inode).await
+    }
+
     /// Reserves space for the dirty data. If this returns false, the caller has to flush instead.
-    pub(crate) async fn promise(&self, inode: &Inode) -> bool {
-        if !self.reservations.reserve(inode).await {
+    async fn promise(&self, data: &Data, inode: &Inode) -> bool {
+        if !data.reservations.reserve(inode).await {
             return false;
         }
         // The delegation may be recalled during that wait.
@@ -24,14 +73,14 @@ impl Data {
         }
         let mut state = inode.state();
         // The file may have been flushed and written again since.
-        if state.data.is_empty() || self.reservations.reservation_of(&state).is_none() {
+        if state.data.is_empty() || data.reservations.reservation_of(&state).is_none() {
             return false;
         }
         // These appends have no certain offset before their commit.
         if state.data.pieces().tail.is_floating() {
             return false;
         }
-        state.data.deferral.acknowledge_close();
+        state.data.deferred_mut().closes.acknowledge_close();
         true
     }
 

@@ -1,13 +1,12 @@
-//! Directories that this mount has the write lease of: what is in them, and the changes that were answered ahead of the cluster.
+//! The content of the directories that are delegated to this mount, and the operations deferred there.
 //!
-//! A leased directory was made by this mount, or listed when it was granted ([`holding`]), and nobody else can look into it. So all
-//! of its names are pinned in the name cache, whatever becomes of them is decided here, and programs are answered at once. The changes wait in
-//! [`State::queue`], leave in batches, one batch at a time, and take effect in the order in which they were answered.
+//! A delegated directory was created by this mount or listed with its grant, and no other client can
+//! look into it. All its names are therefore pinned in the name cache, and operations on them are
+//! acknowledged at once. They wait in the queue, leave one batch at a time, and take effect in order.
 //!
-//! Pure but for the clock that is handed in: sending, waiting and giving leases back are the outbox's matter.
-//!
-//! An inode in here has all its names in leased directories (or is a leased directory). Its attributes are known here
-//! ([`Node::attr`]) until something is proposed about it in the usual way; from then on they are asked for in the usual way.
+//! An inode here is a delegated directory, or has all its names in such directories. Its attributes
+//! are known here until a command that is not deferred changes it. The state does no I/O: `local`
+//! runs the operations, and `requests` asks for delegations.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
@@ -26,14 +25,14 @@ use super::queue::rejection::{Rejected, reject};
 use crate::cache::meta_cache::pinned::{Entries, Entry, Pins};
 use crate::errno::Errno;
 use crate::recovery::ledger::{Flag, Ledger};
-use crate::types::Caller;
-use crate::types::NewNode;
+use crate::types::{Caller, LocalInode, NewNode};
 
 pub use super::queue::Queued;
 
 mod changes;
-pub(crate) mod holding;
-mod requests;
+mod holding;
+pub(super) mod local;
+pub(super) mod requests;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -55,6 +54,16 @@ pub enum Plan<T> {
     Wait,
     /// It goes the usual way.
     Usual,
+}
+
+impl<T> Plan<T> {
+    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Plan<U> {
+        match self {
+            Self::Answered(result) => Plan::Answered(convert(result)),
+            Self::Wait => Plan::Wait,
+            Self::Usual => Plan::Usual,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -153,6 +162,18 @@ impl DelegatedDirectories {
                 return found;
             }
             moved.changed().await.expect("its sender is at hand");
+        }
+    }
+
+    pub(crate) fn inode(&self, ino: u64) -> LocalInode {
+        let state = self.lock();
+        LocalInode {
+            attr: state.known(ino),
+            parent: state.parent_of(ino),
+            at: state.at,
+            is_pending: state.is_pending(ino),
+            is_unopened: state.is_unopened(ino),
+            is_requested: state.policy.is_asked(ino),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The ordered queue that every change passes on its way to the cluster. Pure.
+//! The ordered queue that every change of a deferring client passes on its way to the cluster. Pure.
 //!
 //! An entry may be sent once the entries that it depends on have left the queue:
 //!
@@ -11,7 +11,7 @@
 //! The cluster therefore has a prefix of the namespace operations, while commits of different files
 //! are pipelined. Dependencies only point backwards, and data enters the queue inline or after its
 //! upload, so the queue waits for nothing but the cluster. A deferred commit counts as a namespace
-//! operation. [`super::rejection`] says what a rejection cancels.
+//! operation. [`rejection`] says what a rejection cancels.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -24,14 +24,17 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use crate::errno::FsResult;
+use crate::outbox::order::{CommitOrder, EarlierCommits, PendingCommit};
 use crate::recovery::log::operations::{Backlog, Operation, QueueLog, SentBatch};
 
 mod inodes;
-pub(crate) mod rejection;
-pub(crate) mod send;
+#[cfg(test)]
+mod log_tests;
+pub(super) mod rejection;
+pub(super) mod send;
 #[cfg(test)]
 mod tests;
-pub(crate) mod turn;
+pub(super) mod turn;
 
 /// The encoded size of all deferred commits, beyond which programs wait.
 const COMMIT_BYTES_MAX: usize = 1 << 20;
@@ -82,8 +85,9 @@ struct Entry {
     work: Work,
     /// It depends on the deferred operations up to this number.
     after: u64,
-    /// It also depends on the commits with these numbers.
-    commits: Vec<u64>,
+    commits: EarlierCommits,
+    /// It is a commit, for which later entries wait.
+    commit: Option<PendingCommit>,
     /// The position of a deferred operation in the log.
     logged_at: u64,
     /// It is the deferred rename of a directory.
@@ -108,8 +112,7 @@ pub(crate) struct Queue {
     awaited: u64,
     /// The newest deferred operation on each inode, or on names in it.
     pending: HashMap<u64, u64>,
-    /// The newest commit of each file.
-    committing: HashMap<u64, u64>,
+    commits: CommitOrder,
     /// The encoded size of each file's deferred commit. A file has at most one.
     deferred_commits: HashMap<u64, usize>,
     log: QueueLog,
@@ -121,6 +124,16 @@ pub(crate) struct Queue {
     trees_forgotten_to: u64,
     /// Nothing is sent.
     is_paused: bool,
+}
+
+impl Queued {
+    fn to_logged(&self, moves_directory: bool) -> Operation {
+        Operation {
+            change: self.change.clone(),
+            inos: self.inos.clone(),
+            moves_directory,
+        }
+    }
 }
 
 impl Entry {
@@ -179,7 +192,7 @@ impl Queue {
     fn rewrite_log(&mut self) {
         for entry in self.entries.values_mut() {
             if let Work::Deferred(queued) = &entry.work {
-                entry.logged_at = self.log.write(queued, entry.moves_directory);
+                entry.logged_at = self.log.write(|| queued.to_logged(entry.moves_directory));
             }
         }
         self.trim_log();
@@ -187,7 +200,7 @@ impl Queue {
 
     /// Erases the finished operations from the log. Call it only when all that a batch has applied
     /// are finished, because the others would be sent again under a new id.
-    pub(crate) fn trim_log(&mut self) {
+    pub(super) fn trim_log(&mut self) {
         let first = self.entries.values().find(|it| it.deferred().is_some());
         self.log.publish_from(first.map(|entry| entry.logged_at));
     }
@@ -201,7 +214,9 @@ impl Queue {
             change: operation.change,
             inos: operation.inos,
         };
-        let logged_at = self.log.write(&queued, operation.moves_directory);
+        let logged_at = self
+            .log
+            .write(|| queued.to_logged(operation.moves_directory));
         self.log.publish();
         self.pending
             .extend(queued.all_inos().map(|ino| (ino, number)));
@@ -215,7 +230,8 @@ impl Queue {
         }
         let entry = Entry {
             after: std::mem::replace(&mut self.last_deferred, number),
-            commits: self.commits_of(&queued.inos),
+            commits: self.commits.earlier(&queued.inos),
+            commit: None,
             work: Work::Deferred(Box::new(queued)),
             logged_at,
             moves_directory: operation.moves_directory,
@@ -275,15 +291,16 @@ impl Queue {
     pub(crate) fn request(&mut self, request: Request) -> u64 {
         self.last += 1;
         let number = self.last;
-        let (after, commits) = match &request {
-            Request::Operation { inos, .. } => (self.last_deferred, self.commits_of(inos)),
-            Request::Commit(inos) => (self.last_on(inos), self.commits_of(inos)),
-            Request::Barrier(after) => (*after, Vec::new()),
+        let (after, commits, commit) = match &request {
+            Request::Operation { inos, .. } => {
+                (self.last_deferred, self.commits.earlier(inos), None)
+            }
+            Request::Commit(inos) => {
+                let (earlier, commit) = self.commits.begin(inos);
+                (self.last_on(inos), earlier, Some(commit))
+            }
+            Request::Barrier(after) => (*after, EarlierCommits::default(), None),
         };
-        if let Request::Commit(inos) = &request {
-            self.committing
-                .extend(inos.iter().map(|ino| (*ino, number)));
-        }
         self.awaited = self.awaited.max(after);
         let work = Work::Request(request);
         self.entries.insert(
@@ -292,6 +309,7 @@ impl Queue {
                 work,
                 after,
                 commits,
+                commit,
                 logged_at: 0,
                 moves_directory: false,
                 waiter: None,
@@ -310,19 +328,10 @@ impl Queue {
         })
     }
 
-    fn commits_of(&self, inos: &[u64]) -> Vec<u64> {
-        let commits = inos.iter().filter_map(|ino| self.committing.get(ino));
-        commits.copied().collect()
-    }
-
-    fn awaits_commit(&self, entry: &Entry) -> bool {
-        entry.commits.iter().any(|it| self.entries.contains_key(it))
-    }
-
     pub(crate) fn status(&self, number: u64) -> Status {
         match self.entries.get(&number) {
             None => Status::Cancelled,
-            Some(it) if self.is_done_up_to(it.after) && !self.awaits_commit(it) => Status::Ready,
+            Some(it) if self.is_done_up_to(it.after) && it.commits.have_ended() => Status::Ready,
             Some(_) => Status::Blocked,
         }
     }
@@ -330,29 +339,21 @@ impl Queue {
     /// Removes an entry that has its outcome, or whose caller has given up. Returns whether it was
     /// a commit that another entry waits for.
     pub(crate) fn finish(&mut self, number: u64) -> bool {
-        let unindex = |index: &mut HashMap<u64, u64>, ino: u64| {
-            if index.get(&ino) == Some(&number) {
-                index.remove(&ino);
-            }
+        let Some(entry) = self.entries.remove(&number) else {
+            return false;
         };
-        match self.entries.remove(&number).map(|entry| entry.work) {
-            Some(Work::Deferred(queued)) => {
-                if let Some(commit) = queued.commit() {
-                    self.deferred_commits.remove(&commit.ino);
-                }
-                for ino in queued.all_inos() {
-                    unindex(&mut self.pending, ino);
-                }
-                false
+        if let Some(queued) = entry.deferred() {
+            if let Some(commit) = queued.commit() {
+                self.deferred_commits.remove(&commit.ino);
             }
-            Some(Work::Request(Request::Commit(inos))) => {
-                inos.into_iter()
-                    .for_each(|ino| unindex(&mut self.committing, ino));
-                let mut later = self.entries.range(number..);
-                later.any(|(_, entry)| entry.commits.contains(&number))
+            for ino in queued.all_inos() {
+                if self.pending.get(&ino) == Some(&number) {
+                    self.pending.remove(&ino);
+                }
             }
-            _ => false,
         }
+        let mut later = self.entries.range(number..);
+        (entry.commit).is_some_and(|commit| later.any(|(_, it)| it.commits.include(&commit)))
     }
 
     /// The deferred operations without an outcome, in order.
@@ -395,7 +396,7 @@ impl Queue {
         let unsent = self.entries.range(self.sent + 1..).map(|(_, entry)| entry);
         unsent
             .filter(|entry| entry.deferred().is_some())
-            .take_while(|entry| !self.is_paused && !self.awaits_commit(entry))
+            .take_while(|entry| !self.is_paused && entry.commits.have_ended())
             .filter_map(Entry::deferred)
     }
 

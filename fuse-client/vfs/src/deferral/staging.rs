@@ -1,4 +1,4 @@
-//! Into the staging folder.
+//! Writes buffered data to the staging directory, so that `fsync` need not wait for the bucket.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,9 +12,9 @@ use crate::errno::FsResult;
 use crate::file::base::Base;
 use crate::file::inode::Inode;
 use crate::file::unflushed::{Pass, Step};
-use crate::read::gather::Reader;
 use crate::recovery::staging::record::Header;
 use crate::recovery::staging::{RECORD_BYTES_MAX, StagedRecord, Staging, frames};
+use crate::write::Data;
 use crate::write::inline::InlinePolicy;
 
 /// Attempts to learn what identifies a file's content while others change it.
@@ -23,8 +23,10 @@ const BASES_MAX: usize = 4;
 /// Whose data is staged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// Files that nobody else can look at without asking this mount, and that are too large to lie in the metadata.
+    /// Delegated files that are too large to commit inline.
     Private,
+    /// The same, for a call that tells a program that its data is durable.
+    Synced,
     /// Whatever can be: the mount is about to end.
     All,
 }
@@ -48,7 +50,6 @@ pub(crate) struct Stager {
     cx: Arc<Context>,
     storage: Arc<Storage>,
     inline: Arc<InlinePolicy>,
-    reader: Arc<Reader>,
 }
 
 impl Stager {
@@ -56,29 +57,47 @@ impl Stager {
         cx: &Arc<Context>,
         storage: &Arc<Storage>,
         inline: &Arc<InlinePolicy>,
-        reader: &Arc<Reader>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    ) -> Self {
+        Self {
             cx: cx.clone(),
             storage: storage.clone(),
             inline: inline.clone(),
-            reader: reader.clone(),
-        })
+        }
     }
 
-    /// Like [`Self::stage`], for a call that tells a program that its data is durable. Once the
-    /// fence lease has ended, another region may take over without it, so staging is not enough.
-    pub(crate) async fn stage_for_sync(&self, inode: &Arc<Inode>) -> FsResult<bool> {
-        let may_defer = || self.cx.session().may_defer();
-        // The fence lease may end while the data is staged.
-        Ok(may_defer() && self.stage(inode, Stage::Private).await? && may_defer())
+    /// Stages the file if its data is sure to fit. Returns whether `fsync` may return.
+    pub(crate) async fn acknowledge_sync(&self, data: &Data, inode: &Arc<Inode>) -> FsResult<bool> {
+        let is_staged = (self.storage.staging.as_ref()).is_some_and(|it| it.is_active())
+            && self.cx.holds_write_lease(inode.ino)
+            && data.reservations.reserve(inode).await
+            && self.stage(data, inode, Stage::Synced).await?;
+        let mut state = inode.state();
+        // Without a reservation, the file was flushed meanwhile and the dirty data is newer.
+        if is_staged && data.reservations.reservation_of(&state).is_some() {
+            state.data.deferred_mut().closes.acknowledge_sync();
+        }
+        Ok(is_staged)
     }
 
     /// Stages what was written to `inode` before the call. True once all of it would survive the end of this mount; false when
     /// it must be flushed instead.
     ///
     /// Errors: the file's data was lost before.
-    pub(crate) async fn stage(&self, inode: &Arc<Inode>, whose: Stage) -> FsResult<bool> {
+    pub(crate) async fn stage(
+        &self,
+        data: &Data,
+        inode: &Arc<Inode>,
+        whose: Stage,
+    ) -> FsResult<bool> {
+        if whose != Stage::Synced {
+            return self.write_records(data, inode, whose).await;
+        }
+        // Once the fence lease has ended, another region may take over without the staged data.
+        let may_defer = || self.cx.session().may_defer();
+        Ok(may_defer() && self.write_records(data, inode, Stage::Private).await? && may_defer())
+    }
+
+    async fn write_records(&self, data: &Data, inode: &Arc<Inode>, whose: Stage) -> FsResult<bool> {
         let takes_it = |it: &&Arc<Staging>| it.is_active() && !it.is_stuck(inode.ino);
         let Some(staging) = self.storage.staging.as_ref().filter(takes_it) else {
             return Ok(false);
@@ -127,7 +146,7 @@ impl Stager {
                     }
                 }
             }
-            if let Err(error) = self.reader.fetch_extents(inode, 0).await {
+            if let Err(error) = data.reader.fetch_extents(inode, 0).await {
                 self.cx.log_of(inode.ino, move |path| {
                     tracing::warn!(path, %error, "a file is not staged");
                 });

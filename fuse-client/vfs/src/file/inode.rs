@@ -145,7 +145,7 @@ impl Inode {
 
     /// Whether the file has staged records, or one may be being written. `data` is this inode's.
     pub(crate) fn has_records(&self, data: &Unflushed) -> bool {
-        data.staged.has_records() || self.staging.try_lock().is_err()
+        data.staged().has_records() || self.staging.try_lock().is_err()
     }
 
     /// Frees the memory of what is in records. Not while something is being staged: its record may yet turn out to be of no use.

@@ -33,10 +33,9 @@ use std::time::Instant;
 use heliofs_proto::v1;
 
 pub(crate) use self::commit::Sealed;
-use self::deferred::Deferral;
+use self::deferred::{Deferred, Phase};
 use self::health::Health;
 pub(crate) use self::recovery::Reopening;
-use self::staged::Staged;
 pub(crate) use self::staged::{Pass, Step};
 use crate::file::base::Base;
 use crate::file::buffer::batches::Batches;
@@ -74,20 +73,28 @@ pub(crate) struct Unflushed {
     /// This mount has created the file, and neither a `close` nor a commit of it has begun.
     is_new: bool,
     pub(crate) health: Health,
-    pub(crate) staged: Staged,
-    pub(crate) deferral: Deferral,
+    /// `None` with the default options.
+    deferred: Option<Box<Deferred>>,
 }
 
 /// What holds until the next write.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastWrite {
-    /// The buffer has only that write, which succeeds with its commit.
-    is_tentative: bool,
+    fate: Fate,
     /// A writer has begun to close the file, while the session surely had its locks. It may ignore
     /// the result.
     has_seen_close: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Fate {
+    /// The call has succeeded, and its data is to commit.
+    #[default]
+    Buffered,
+    /// The buffer has only that write, which succeeds with its commit.
+    Tentative,
     /// A lock that may have protected the data has ended during a crash.
-    is_fenced: bool,
+    Fenced,
 }
 
 /// One `write`.
@@ -148,13 +155,13 @@ impl Unflushed {
     }
 
     pub(crate) fn is_tentative(&self) -> bool {
-        self.last_write.is_tentative
+        self.last_write.fate == Fate::Tentative
     }
 
     pub(crate) fn progress(&self) -> Progress {
-        let is_closed = self.deferral.is_held_back() || self.last_write.has_seen_close;
+        let is_closed = self.closes().is_held_back() || self.last_write.has_seen_close;
         Progress::of(
-            self.staged.has_records(),
+            self.staged().has_records(),
             is_closed,
             self.updater,
             self.writer,
@@ -164,7 +171,7 @@ impl Unflushed {
     /// Whether the cluster has no space for the data, none of which a `close` or an `fsync` has
     /// acknowledged.
     pub(crate) fn is_rejected(&self) -> bool {
-        self.health.is_refused() && !self.deferral.is_acknowledged
+        self.health.is_refused() && !self.closes().is_acknowledged
     }
 
     /// What no other mount may have changed for the data to commit. There is no such condition for
@@ -172,7 +179,8 @@ impl Unflushed {
     pub(crate) fn condition(&self, is_delegated: bool) -> Option<Base> {
         // The data builds on the grant, whose position is not known yet.
         let is_delegated = is_delegated && self.reclaims == 0;
-        let is_deferred = is_delegated || self.deferral.is_held_back() || self.staged.has_records();
+        let is_deferred =
+            is_delegated || self.closes().is_held_back() || self.staged().has_records();
         (is_deferred || self.is_late).then_some(self.base)
     }
 
@@ -180,7 +188,9 @@ impl Unflushed {
     pub(crate) fn begin(&mut self, base: Base, stamp: Stamp, now: Instant) {
         (self.base, self.stamp, self.since, self.is_late) = (base, stamp, Some(now), false);
         self.health.stop_waiting();
-        self.deferral.begin();
+        if let Some(Deferred { closes, .. }) = self.deferred.as_deref_mut() {
+            (closes.committed, closes.is_acknowledged) = (closes.returned, false);
+        }
     }
 
     /// Buffers a write. Returns the length of the longest open piece that it went into.
@@ -209,17 +219,22 @@ impl Unflushed {
             .opener
             .filter(|_| is_first || self.updater == write.opener);
         self.last_write = LastWrite {
-            is_tentative: write.is_tentative,
-            ..LastWrite::default()
+            fate: if write.is_tentative {
+                Fate::Tentative
+            } else {
+                Fate::Buffered
+            },
+            has_seen_close: false,
         };
-        self.staged.is_complete = false;
-        self.deferral.written();
+        if let Some(deferred) = &mut self.deferred {
+            (deferred.staged.is_complete, deferred.closes.phase) = (false, Phase::Written);
+        }
         filled
     }
 
     /// Whether all writers of the data are sure to be still at work, so that nobody counts on it yet.
     pub(crate) fn is_in_progress(&self) -> bool {
-        self.is_in_progress && !self.staged.has_records() && !self.health.concerns_programs()
+        self.is_in_progress && !self.staged().has_records() && !self.health.concerns_programs()
     }
 
     /// A writer closes the file or ends a lock, and may tell other hosts about the data.
@@ -318,7 +333,7 @@ impl Unflushed {
 
     fn forget_batches(&mut self) {
         self.batches.clear();
-        self.deferral.take_queued();
+        self.take_queued();
     }
 
     /// Ends the dirty period if nothing is left. Returns whether it has.

@@ -1,4 +1,4 @@
-//! What `close` flushes. It returns before the data is committed only if that is sure to succeed soon.
+//! What `close` flushes before it returns.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl Kernel {
             self.note_close(&file.inode);
         }
         let flushes = self.close_flushes(file);
-        let is_stored = {
+        {
             let mut state = file.inode.state();
             // The release comes later than the call's return, and so may the next `chmod`.
             state.data.stop_buffering_attributes();
@@ -35,9 +35,10 @@ impl Kernel {
             if !flushes && state.data.health.lost().is_none() {
                 return Ok(());
             }
-            state.data.is_empty() && state.data.health.lost().is_none()
-        };
-        if is_stored && self.cx.options.defer_close || self.close_early(file).await {
+        }
+        if let Some(deferral) = &self.outbox.deferral
+            && deferral.closes.acknowledge(&self.data, file).await
+        {
             return Ok(());
         }
         self.sync_or_protect(file).await
@@ -111,32 +112,12 @@ impl Kernel {
         file.is_writable || self.cx.session.load().has_locks(Ino(file.inode.ino))
     }
 
-    async fn close_early(&self, file: &FileHandle) -> bool {
-        let (inode, data) = (&file.inode, &self.data);
-        if !data.may_defer(inode) {
-            return false;
-        }
-        // Such a close acknowledges nothing new.
-        if !file.is_writable || inode.state().data.deferral.is_closed() {
-            return true;
-        }
-        // The rename or `fsync` of a directory finds closed files by their recorded parent.
-        if inode.is_linked.load(Ordering::Relaxed) {
-            return false;
-        }
-        data.backlog.backlog_admits(inode).await && data.promise(inode).await
-    }
-
     /// Notes whether the file has a name outside its recorded parent. That parent is also wrong
     /// after the newest of several links was removed.
     pub(super) fn note_links(&self, inode: &Inode, attr: &v1::Attr) {
         let coherence = &self.cx.coherence;
         // A deferred rename has not reached the attributes yet.
-        let recorded = coherence
-            .ahead
-            .lock()
-            .parent_of(inode.ino)
-            .unwrap_or(attr.parent);
+        let recorded = coherence.local(inode.ino).parent.unwrap_or(attr.parent);
         let parents = coherence.dentries.lock().parents(inode.ino);
         if attr.nlink > 1 || parents.iter().any(|parent| *parent != recorded) {
             inode.is_linked.store(true, Ordering::Relaxed);

@@ -1,6 +1,5 @@
 //! Content: write, sync, fallocate, copy_file_range. Reads are in [`crate::read::gather`].
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -244,12 +243,16 @@ impl Kernel {
         if Bug::EarlyAnswers.is_planted() {
             return Ok(());
         }
-        let is_pending = self.cx.coherence.ahead.lock().is_pending(file.inode.ino);
-        if is_pending && !self.data.storage.stages() {
-            self.data.begin_sync(&file.inode).await?;
+        if let Some(deferral) = &self.outbox.deferral {
+            deferral.closes.begin_sync(&self.data, &file.inode).await?;
         }
         self.outbox.settled_all(Some(file.inode.ino)).await?;
-        if self.stage_reserved(&file.inode).await? {
+        if let Some(deferral) = &self.outbox.deferral
+            && deferral
+                .stager
+                .acknowledge_sync(&self.data, &file.inode)
+                .await?
+        {
             // With a lock its data is lost, and then nothing is left to be staged.
             return file.lost_lock().map_or(Ok(()), Err);
         }
@@ -294,25 +297,6 @@ impl Kernel {
             cancel::point(self.cx.ask(question)).await??;
         }
         self.refresher.synced(ino).await
-    }
-
-    /// Stages the file if the mount has writeback and the data is sure to fit. Returns whether it has.
-    async fn stage_reserved(&self, inode: &Arc<Inode>) -> FsResult<bool> {
-        let data = &self.data;
-        let is_staged = data
-            .storage
-            .staging
-            .as_ref()
-            .is_some_and(|it| it.is_active())
-            && self.cx.holds_write_lease(inode.ino)
-            && data.reservations.reserve(inode).await
-            && data.stager.stage_for_sync(inode).await?;
-        let mut state = inode.state();
-        // Without a reservation, the file was flushed meanwhile and the dirty data is newer.
-        if is_staged && data.reservations.reservation_of(&state).is_some() {
-            state.data.deferral.acknowledge_sync();
-        }
-        Ok(is_staged)
     }
 
     /// Whether the file's data was rejected for lack of space, which is reserved for it now.

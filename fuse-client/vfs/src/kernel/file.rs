@@ -128,12 +128,10 @@ impl Kernel {
 
     pub(crate) async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {
         let again = self.opens(caller.pid, ino);
-        if how.write
-            && let Some((attr, _)) = self.cx.coherence.cache.attr(ino)
-            && attr.nlink == 1
+        if let Some(deferral) = &self.outbox.deferral
+            && how.write
         {
-            self.outbox.hold_to_defer(&[attr.parent]).await;
-            self.outbox.renew_if_left_out(attr.parent, ino);
+            deferral.names.before_write(ino).await;
         }
         self.open_by(ino, how, caller, again).await
     }
@@ -172,49 +170,6 @@ impl Kernel {
                 }
             }
         }
-    }
-
-    /// Opens a file in a held directory: nobody else can know of it, and what the server would answer is known here.
-    fn open_covered(&self, inode: &Inode, write: bool) -> Option<(v1::Attr, Open<'_>)> {
-        let (cache, session) = (&self.cx.coherence.cache, self.cx.session());
-        let generation = cache.generation();
-        let (attr, at) = {
-            let ahead = self.cx.coherence.ahead.lock();
-            if !session.lease_valid() || ahead.session() != Some(session.id()) {
-                return None;
-            }
-            let known = match ahead.unseen(inode.ino)? {
-                Some(attr) => (attr, ahead.at()),
-                None => cache.attr(inode.ino).filter(|(attr, _)| attr.nlink == 1)?,
-            };
-            // Under the lock: whoever returns the directory finds it.
-            session.open_covered(Ino(inode.ino), write);
-            known
-        };
-        self.cx.metrics.cache_hits.inc();
-        let mut state = inode.state();
-        // The size after a queued commit is not that of committed content.
-        if state.data.deferral.queued().is_none() {
-            state.saw(&attr, at, false);
-            if at >= state.content_floor && generation == cache.generation() {
-                state.content.get_or_insert_with(|| Content::of(&attr));
-            }
-        }
-        Some((attr, self.open_of(inode.ino)))
-    }
-
-    /// Opens a dirty file for reading while its create is queued, as rsync does to set the mode.
-    /// The inode still has the state that the create gave it.
-    fn open_uncreated(&self, inode: &Inode, how: OpenHow) -> Option<(v1::Attr, Open<'_>)> {
-        let (ino, session) = (inode.ino, self.cx.session());
-        let is_clean = inode.state().data.is_empty();
-        if how.write || how.truncate || is_clean || !session.holds_write_lease(Ino(ino)) {
-            return None;
-        }
-        let attr = self.cx.coherence.ahead.lock().known(ino)?;
-        session
-            .reopen_expected(Ino(ino))
-            .then(|| (attr, self.open_of(ino)))
     }
 
     async fn open_at_server(
@@ -285,17 +240,12 @@ impl Kernel {
             // Whoever opens the file must not believe in data that could not be stored.
             self.data.flush(inode).await?;
         }
-        // No hold begins over uncommitted writes: it would have them refused for what others wrote beside them before.
-        let holds = how.write && inode.state().data.is_empty();
-        let is_cold = self.cx.coherence.ahead.lock().take_unopened(ino) && !how.write;
-        let covered = (!is_cold).then(|| self.open_covered(inode, holds));
-        let (attr, opened) = match covered
-            .flatten()
-            .or_else(|| self.open_uncreated(inode, how))
-        {
-            Some(opened) => opened,
-            None => self.open_at_server(inode, how, caller, again).await?,
-        };
+        let deferral = self.outbox.deferral.as_ref();
+        let (attr, opened) =
+            match deferral.and_then(|it| it.names.open(inode, how.write, how.truncate)) {
+                Some(attr) => (attr, self.open_of(ino)),
+                None => self.open_at_server(inode, how, caller, again).await?,
+            };
         if how.write {
             self.note_links(inode, &attr);
             self.cx.coherence.ledger.continued(ino);
@@ -392,7 +342,7 @@ impl Kernel {
         let inode = self.cx.coherence.inodes.acquire(ino);
         let is_fresh =
             entry.generation == cache.generation() && cache.is_fresh(ino, entry.at, None);
-        if !is_fresh && !self.cx.coherence.ahead.lock().is_pending(ino) {
+        if !is_fresh && !self.cx.coherence.local(ino).is_pending {
             self.cx.coherence.inodes.abandon(&inode);
             return None;
         }

@@ -375,7 +375,10 @@ impl Kernel {
         let inode = &file.inode;
         let mut flushed = Ok(());
         if self.locked_ranges.strongest(inode.ino, lock) == v1::LockKind::Write {
-            self.outbox.hasten();
+            self.outbox
+                .deferral
+                .as_ref()
+                .inspect(|it| it.queue.hasten());
             flushed = self.write_back_for(file, caller.pid).await;
         }
         // SQLite changes its mapped index in every transaction. While no other host has the file

@@ -13,9 +13,8 @@ use super::Names;
 use super::xattr::{CAPABILITY, is_outsider};
 use crate::cancel;
 use crate::context::Changed;
-use crate::deferral::directories::Plan;
 use crate::errno::{Errno, FsResult};
-use crate::file::inode::{Inode, Privileges};
+use crate::file::inode::Inode;
 use crate::types::{Caller, Entry};
 
 pub use crate::types::{AttrChange, SetTime};
@@ -38,10 +37,11 @@ impl Names {
                 generation,
             });
         }
-        if let Some((attr, at)) = self.outbox.ahead(|ahead| ahead.attr(ino)).await? {
+        if let Some(deferral) = &self.outbox.deferral
+            && let Some((attr, at)) = deferral.names.get_attr(ino).await?
+        {
             return Ok(self.cx.entry(attr, at, generation));
         }
-        self.outbox.settled(&[ino]).await?;
         if self.cx.trusted()
             && let Some((attr, at)) = self.cx.coherence.cache.attr(ino)
         {
@@ -107,19 +107,13 @@ impl Names {
             if change.kill_suidgid && change.size.is_some() {
                 self.drop_foreign_setgid(ino, caller).await?;
             }
-            // A reader's update of the access time must not take a directory from other readers.
-            if change.size.is_none() && !change.keep_ctime {
-                self.outbox.hold_to_set_attr(ino).await;
-            }
-            let generation = self.cx.generation();
-            let inode = self.cx.coherence.inodes.get(ino);
-            if change.size.is_none()
-                && let Some((changed, at)) = self
-                    .set_attr_ahead(ino, inode.as_deref(), &change, caller)
-                    .await?
+            if let Some(deferral) = &self.outbox.deferral
+                && change.size.is_none()
+                && let Some(entry) = deferral.names.set_attr(ino, &change, caller).await?
             {
-                return Ok(self.cx.entry(changed, at, generation));
+                return Ok(entry);
             }
+            let inode = self.cx.coherence.inodes.get(ino);
             let concerns_data = change.size.is_some() || change.mtime.is_some();
             let Some(inode) = inode.as_ref().filter(|_| concerns_data) else {
                 let changed = match self.propose_attr(ino, &change, caller).await {
@@ -150,7 +144,7 @@ impl Names {
                 let is_dirty = !state.data.is_empty();
                 let may_be_overtaken =
                     state.data.condition(false).is_some() || state.content.is_none();
-                let is_staged = state.data.staged.has_records();
+                let is_staged = state.data.staged().has_records();
                 (is_dirty, is_staged || is_dirty && may_be_overtaken)
             };
             // Of data that goes nothing needs to be stored, and perhaps it can't be.
@@ -220,50 +214,6 @@ impl Names {
             return Ok(None);
         }
         self.get_attr(ino).await.map(Some)
-    }
-
-    /// Changes what is known ahead; `None`: it goes the usual way.
-    async fn set_attr_ahead(
-        &self,
-        ino: u64,
-        inode: Option<&Inode>,
-        change: &AttrChange,
-        caller: Caller,
-    ) -> FsResult<Option<(v1::Attr, Position)>> {
-        // A later commit is to keep the time that is set here.
-        let timed = inode.filter(|_| change.mtime.is_some());
-        if let Some(inode) = timed {
-            let state = inode.state();
-            let in_future = matches!(change.mtime, Some(SetTime::At(at)) if at > self.cx.now());
-            if state.data.health.lost().is_some() || (in_future && !state.data.is_empty()) {
-                return Ok(None);
-            }
-        }
-        let changed = self.outbox.ahead(|ahead| {
-            // One that is under way would bring back the time of before.
-            let Ok(changing) = timed.map(|inode| inode.changing.try_lock()).transpose() else {
-                return Plan::Usual;
-            };
-            if let Some(cached) = self.cx.coherence.cache.attr(ino) {
-                ahead.adopt_attr(cached);
-            }
-            match ahead.set_attr(ino, change, (caller, self.cx.now())) {
-                Plan::Answered(changed) => Plan::Answered((changed, changing)),
-                Plan::Wait => Plan::Wait,
-                Plan::Usual => Plan::Usual,
-            }
-        });
-        let Some(((changed, _changing), at)) = changed.await? else {
-            return Ok(None);
-        };
-        let attr = changed?;
-        if let Some(inode) = inode.filter(|_| change.mode.is_some()) {
-            inode.state().privileges = Privileges::Unknown;
-        }
-        if let Some(inode) = timed {
-            inode.state().data.set_mtime(attr.mtime);
-        }
-        Ok(Some((attr, at)))
     }
 
     /// The file may have been opened anew while its length was changed; what that open was told may be from before.

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::Names;
 use crate::cache::dir_handle::Listing;
-use crate::deferral::directories;
+use crate::deferral;
 use crate::errno::FsResult;
 use crate::types::Entry;
 
@@ -26,7 +26,7 @@ pub use crate::cache::dir_handle::DirHandle;
 
 /// Entries of the first page of a listing, and of the largest: a small directory should not wait for a large page.
 pub(super) const PAGE_MIN: u32 = 256;
-const PAGE_MAX: u32 = 2048;
+pub(super) const PAGE_MAX: u32 = 2048;
 
 /// Attempts to get a page that nothing has changed since it was read.
 const FETCHES_MAX: usize = 8;
@@ -197,9 +197,12 @@ impl Names {
         from: u64,
         (plus, may_reuse): (bool, bool),
     ) -> FsResult<()> {
+        let deferral = self.outbox.deferral.as_ref().filter(|_| may_reuse);
         if from == 0 && may_reuse {
             self.enter_directory(handle.ino).await;
-            self.outbox.listing_begins(handle.ino).await;
+            if let Some(deferral) = deferral {
+                deferral.names.begin_listing(handle.ino).await;
+            }
         }
         let cache = &self.cx.coherence.cache;
         let begin = || {
@@ -208,8 +211,7 @@ impl Names {
             generation
         };
         let mut generation = begin();
-        let delegated = may_reuse.then(|| self.delegated_page(handle.ino, from, plus));
-        let delegated = delegated.flatten();
+        let delegated = deferral.and_then(|it| it.names.page(handle.ino, from, plus));
         if delegated.is_none() {
             self.outbox.settled(&[handle.ino]).await?;
             generation = begin();
@@ -252,13 +254,6 @@ impl Names {
         listing.plus = plus;
         listing.end = page.end;
         Ok(())
-    }
-
-    /// A page from the listing that came with the directory's delegation.
-    fn delegated_page(&self, ino: u64, after: u64, plus: bool) -> Option<(v1::DirPage, Position)> {
-        let state = self.cx.trusted().then(|| self.cx.coherence.ahead.lock())?;
-        let page = state.delegated_page((ino, after), plus, |it| self.outbox.cached_attr(it));
-        page.inspect(|_| self.cx.metrics.cache_hits.inc())
     }
 
     /// A page under the directory's read lease, with cached attributes if it has all of them.
@@ -338,16 +333,13 @@ impl Names {
             return Current::Outdated;
         }
         let mut listed = self.as_read(listing, entry);
-        let known = {
-            let state = self.cx.coherence.ahead.lock();
-            let known = state.listed(handle.ino, &entry.name, entry.ino);
-            known.map(|known| (known, state.at()))
-        };
+        let known =
+            (self.outbox.deferral.as_ref()).and_then(|it| it.names.listed(handle.ino, entry));
         if let Some(((what, attr), at)) = known {
             match what {
-                directories::Listed::Same => {}
-                directories::Listed::Moved => return Current::Outdated,
-                directories::Listed::Gone => return Current::Gone,
+                deferral::Listed::Same => {}
+                deferral::Listed::Moved => return Current::Outdated,
+                deferral::Listed::Gone => return Current::Gone,
             }
             if let (Some(shown), Some(attr)) = (&mut listed.entry, attr) {
                 (shown.attr, shown.at) = (self.cx.show(attr), at);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_SMALL_DATA, NAME_BYTES_MAX};
+use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind};
@@ -17,7 +17,6 @@ use super::Names;
 use crate::cache::meta_cache::{Found, PREFETCH_ENTRIES};
 use crate::cancel;
 use crate::context::{Changed, next_cookie};
-use crate::deferral::directories::{Plan, State};
 use crate::errno::{Errno, FsResult};
 use crate::types::{Caller, Entry};
 
@@ -44,19 +43,15 @@ impl Names {
         check_name(name)?;
         let cache = &self.cx.coherence.cache;
         let generation = cache.generation();
-        let known = self.outbox.ahead(|ahead| ahead.lookup(parent, name));
-        match known.await? {
-            Some((None, _)) => return Ok(Looked::Absent),
-            Some((Some((_, Some(attr))), at)) => {
-                return Ok(Looked::Found(self.cx.entry(attr, at, generation)));
-            }
-            Some((Some((ino, None)), _)) => return Ok(Looked::Found(self.get_attr(ino).await?)),
-            None => self.outbox.settled(&[parent]).await?,
+        if let Some(deferral) = &self.outbox.deferral
+            && let Some(looked) = deferral.names.lookup(self, parent, name).await?
+        {
+            return Ok(looked);
         }
         let mut is_missed_again = false;
         if self.cx.trusted() {
             // Before the look: what has changed up to there is known to the cache by now.
-            let before = self.cx.coherence.ahead.lock().at();
+            let before = self.cx.coherence.local(parent).at;
             let mut found = cache.lookup(parent, name);
             if found == (Found::Unknown { prefetch: None })
                 && self.fetch_listed_attrs(parent, name).await
@@ -64,16 +59,10 @@ impl Names {
                 found = cache.lookup(parent, name);
             }
             match found {
-                Found::Absent(_) if self.outbox.knows_missing(parent, name) => {
-                    return Ok(Looked::Absent);
-                }
                 Found::Attr(attr, at) => {
                     self.cx.metrics.cache_hits.inc();
-                    let ahead = self.cx.coherence.ahead.lock().known(attr.ino);
-                    let (attr, at) = match ahead {
-                        Some(ahead) => (ahead, at.max(before)),
-                        None => (attr, at),
-                    };
+                    let local = self.cx.coherence.local(attr.ino).attr;
+                    let (attr, at) = local.map_or((attr, at), |it| (it, at.max(before)));
                     return Ok(Looked::Found(self.cx.entry(attr, at, generation)));
                 }
                 _ if self.cx.session.load().is_missing(Ino(parent), name) => {
@@ -163,7 +152,7 @@ impl Names {
     }
 
     /// This mount made `name` in `parent` be `ino` (0: nothing).
-    fn named(&self, changed: &Changed, parent: u64, name: &Bytes, ino: u64) {
+    pub(crate) fn named(&self, changed: &Changed, parent: u64, name: &Bytes, ino: u64) {
         let (coherence, at) = (&self.cx.coherence, changed.at);
         let cache = &coherence.cache;
         cache.put_name(changed.generation, parent, name, ino, at);
@@ -183,25 +172,14 @@ impl Names {
     ) -> FsResult<(Entry, bool, Option<u64>)> {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
-        self.outbox.hold_if_busy(&[parent]).await;
-        let generation = self.cx.generation();
-        let made = self.outbox.ahead(|ahead| {
-            let by = (caller, self.cx.now());
-            let made = ahead.create((parent, &name), &node, exclusive, by);
-            if let (Plan::Answered(Ok(attr)), true) = (&made, open) {
-                // Under the lock, so that it is known when the answer comes.
-                self.cx.session().expect_open(Ino(attr.ino));
-            }
-            made
-        });
-        if let Some((made, at)) = made.await? {
-            let entry = Entry {
-                attr: made?,
-                at,
-                generation,
-            };
+        if let Some(deferral) = &self.outbox.deferral
+            && let Some(entry) = (deferral.names)
+                .create((parent, &name), &node, (exclusive, open), caller)
+                .await?
+        {
             return Ok((entry, true, None));
         }
+        self.lease_if_busy(parent).await;
         let create = v1::Create {
             exclusive,
             ..node.to_wire(parent, &name)
@@ -218,7 +196,11 @@ impl Names {
         if node.kind == FileKind::Directory {
             let (cache, at) = (&self.cx.coherence.cache, changed.at);
             cache.put_new_directory(changed.generation, entry.attr.ino, at);
-            self.outbox.directory_made(&session, &entry.attr, &changed);
+            if let Some(deferral) = &self.outbox.deferral {
+                deferral
+                    .names
+                    .directory_made(&session, &entry.attr, &changed);
+            }
         }
         Ok((entry, changed.reply.created, changed.reply.quota_room))
     }
@@ -244,24 +226,18 @@ impl Names {
     ) -> FsResult<()> {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
-        self.outbox.hold_to_defer(&[parent]).await;
-        if directory {
-            self.outbox.hold_to_remove(parent, &name).await;
-        }
-        let gone = self.outbox.ahead(|ahead| {
-            self.loses_name(ahead, parent, &name);
-            ahead.unlink((parent, &name), directory, (caller, self.cx.now()))
-        });
-        if let Some((gone, _)) = gone.await? {
-            return gone.map(drop);
-        }
-        let op = Op::Unlink(v1::Unlink {
+        let op = v1::Unlink {
             parent,
             name: name.clone(),
             directory,
-        });
+        };
+        if let Some(deferral) = &self.outbox.deferral
+            && deferral.names.unlink(&op, caller).await?
+        {
+            return Ok(());
+        }
         let removable = self.check_removable(parent, &name);
-        let removal = self.outbox.mutate_if(caller, op, removable);
+        let removal = self.outbox.mutate_if(caller, Op::Unlink(op), removable);
         let changed = self.keeping((parent, &name), removal).await?;
         self.named(&changed, parent, &name, 0);
         if changed.reply.orphaned
@@ -274,15 +250,6 @@ impl Names {
             self.data.trashed(attr.ino);
         }
         Ok(())
-    }
-
-    /// What a leased directory's name stands for is about to be removed, or replaced: a program may hold it.
-    fn loses_name(&self, ahead: &mut State, parent: u64, name: &[u8]) {
-        if let Plan::Answered(Some((ino, known))) = ahead.lookup(parent, name)
-            && let Some(attr) = known.or_else(|| Some(self.cx.coherence.cache.attr(ino)?.0))
-        {
-            self.cx.coherence.nameless.remember(attr);
-        }
     }
 
     #[inline(never)]
@@ -298,9 +265,6 @@ impl Names {
             self.cx.writable()?;
             let name = Bytes::copy_from_slice(check_name(name)?);
             let new_name = Bytes::copy_from_slice(check_name(new_name)?);
-            let mut directories = vec![parent, new_parent];
-            directories.dedup();
-            self.outbox.hold_to_defer(&directories).await;
             let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
             let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
             let rename = v1::Rename {
@@ -311,36 +275,19 @@ impl Names {
                 no_replace,
                 exchange,
             };
-            if let Some(inode) = self.published_by(&rename)
-                && let Some(changed) =
-                    Box::pin(self.rename_with_data(&rename, &inode, caller)).await?
+            if let Some(deferral) = &self.outbox.deferral
+                && deferral.names.rename(self, &rename, caller).await?
             {
                 told();
-                self.named(&changed, parent, &name, 0);
-                self.named(&changed, parent, &new_name, inode.ino);
                 return Ok(());
             }
-            let queued = self.commit_named(from).await?;
-            if exchange && let Some(ino) = self.commit_named(to).await? {
-                self.commit_file(ino).await?;
+            for name in [from].into_iter().chain(exchange.then_some(to)) {
+                if let Some(published) = self.to_publish(name).await? {
+                    self.commit_published(&published).await?;
+                }
             }
             // The upload runs to its end, which may be long after the caller was killed.
             cancel::check()?;
-            let plan = |ahead: &mut State| {
-                if queued.is_some_and(|ino| ahead.ledger.get(ino).is_some()) {
-                    // Its commit may have been rejected already.
-                    return Plan::Usual;
-                }
-                self.loses_name(ahead, new_parent, &new_name);
-                let by = (caller, self.cx.now());
-                ahead.rename((parent, &name), (new_parent, &new_name), no_replace, by)
-            };
-            if !exchange && let Some((moved, _)) = self.outbox.ahead(plan).await? {
-                return moved.map(|_| told());
-            }
-            if let Some(ino) = queued {
-                self.commit_file(ino).await?;
-            }
             let op = Op::Rename(rename);
             let complete = async {
                 if exchange {
@@ -397,7 +344,9 @@ impl Names {
                 parent,
                 name: name.clone(),
             };
-            if let Some(entry) = self.link_in_batch(&link, caller).await? {
+            if let Some(deferral) = &self.outbox.deferral
+                && let Some(entry) = deferral.names.link(self, &link, caller).await?
+            {
                 return Ok(entry);
             }
             let op = Op::Link(link);
@@ -410,37 +359,6 @@ impl Names {
             self.named(&changed, parent, &name, ino);
             changed.entry(&self.cx)
         })
-    }
-
-    /// Commits the link without returning the delegation, or returns `None` if no batch can carry it.
-    /// Programs take locks with `link`, so only one host may succeed, even during a partition.
-    async fn link_in_batch(&self, link: &v1::Link, caller: Caller) -> FsResult<Option<Entry>> {
-        self.cx.writable()?;
-        let is_new = self.cx.coherence.ahead.lock().is_made_here(link.ino);
-        if is_new {
-            self.outbox.hold_if_busy(&[link.parent]).await;
-        }
-        let is_accepted = self
-            .cx
-            .coherence
-            .ahead
-            .lock()
-            .accepts_link(link.ino, link.parent);
-        if !is_accepted || !self.data.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) {
-            return Ok(None);
-        }
-        self.queue_or_commit_file(link.ino).await?;
-        cancel::check()?;
-        let generation = self.cx.generation();
-        let plan = |ahead: &mut State| ahead.link(link, (caller, self.cx.now()));
-        let Some(planned) = self.outbox.commit_in_batch(plan).await? else {
-            return Ok(None);
-        };
-        let (attr, at) = {
-            let ahead = self.cx.coherence.ahead.lock();
-            ahead.known(link.ino).map_or(planned, |it| (it, ahead.at()))
-        };
-        Ok(Some(self.cx.entry(attr, at, generation)))
     }
 
     pub(crate) async fn read_link(self: &Arc<Self>, ino: u64) -> FsResult<Bytes> {

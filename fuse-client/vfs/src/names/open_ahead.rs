@@ -59,7 +59,7 @@ impl Names {
             let cached = self.cx.coherence.cache.attr(ino);
             cached.filter(|_| !session.owes_write_lease(Ino(ino)))
         };
-        let is_covered = self.cx.coherence.ahead.lock().is_unopened(ino);
+        let is_covered = self.cx.coherence.local(ino).is_unopened;
         session.lacks_read_lease(Ino(ino))
             && undelegated(ino)
                 .is_some_and(|(attr, _)| is_covered || undelegated(attr.parent).is_some())

@@ -7,9 +7,11 @@ use std::sync::atomic::Ordering;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::FileKind;
 
 use super::Names;
 use crate::cancel;
+use crate::deferral::Stage;
 use crate::errno::{Errno, FsResult};
 use crate::file::inode::Inode;
 use crate::recovery::ledger::Flag;
@@ -37,15 +39,10 @@ struct Search<'a> {
 impl Search<'_> {
     /// An inode's parent and link count, or `None` if it has been removed.
     async fn place(&self, ino: u64) -> FsResult<Option<(u64, u32)>> {
-        let (delegated, links) = {
-            let ahead = self.names.cx.coherence.ahead.lock();
-            (
-                ahead.parent_of(ino),
-                1 + u32::from(ahead.has_two_names(ino)),
-            )
-        };
-        if let Some(parent) = delegated {
-            return Ok(Some((parent, links)));
+        let local = self.names.cx.coherence.local(ino);
+        if let Some(parent) = local.parent {
+            let file = local.attr.filter(|it| it.kind() == FileKind::File);
+            return Ok(Some((parent, file.map_or(1, |it| it.nlink.max(1)))));
         }
         match self.names.get_attr(ino).await {
             Ok(entry) => {
@@ -74,7 +71,7 @@ impl Search<'_> {
         // Other links may be anywhere, which matters once the data has been acknowledged.
         let is_acknowledged = |inode: Arc<Inode>| {
             let state = inode.state();
-            state.data.deferral.is_held_back() || state.data.staged.has_records()
+            state.data.closes().is_held_back() || state.data.staged().has_records()
         };
         Ok(links > 1 && coherence.inodes.get(ino).is_some_and(is_acknowledged))
     }
@@ -137,7 +134,7 @@ impl Names {
         closed.retain(|inode| {
             let state = inode.state();
             state.handles == 0
-                || state.data.deferral.is_held_back()
+                || state.data.closes().is_held_back()
                 || state.has_closed_mapped_data()
         });
         let synced = self.sync_files(closed).await;
@@ -194,7 +191,7 @@ impl Names {
             // Their `close` has reported that there is no space.
             files.retain(|inode| !inode.state().is_abandoned());
             let unstaged = futures::stream::iter(files).map(|inode| async move {
-                (self.data.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
+                (!self.data.stage(&inode, Stage::Synced).await).then_some(inode)
             });
             let unstaged: Vec<_> = unstaged.buffered(PARALLEL).collect().await;
             self.commit_files(unstaged.into_iter().flatten().collect())

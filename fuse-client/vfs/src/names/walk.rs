@@ -41,11 +41,11 @@ impl Names {
     /// The directories in a page that nobody has a delegation of.
     fn subdirectories(&self, page: &v1::DirPage) -> Vec<Subdirectory> {
         // An entry has attributes only if no other mount has its delegation, whatever `held` says.
-        let (session, ahead) = (self.cx.session(), &self.cx.coherence.ahead);
+        let session = self.cx.session();
         let is_free = |attr: v1::Attr| {
             attr.kind() == FileKind::Directory
                 && !session.holds_directory(Ino(attr.ino))
-                && !ahead.lock().policy.is_asked(attr.ino)
+                && !self.cx.coherence.local(attr.ino).is_requested
         };
         let free = page
             .entries

@@ -83,8 +83,8 @@ impl Names {
             return Err(Errno::NODATA);
         }
         let cache = &self.cx.coherence.cache;
-        let is_changing =
-            name == ACL_ACCESS && self.cx.coherence.ahead.lock().has_pending_chmod(ino);
+        let is_changing = name == ACL_ACCESS
+            && (self.outbox.deferral.as_ref()).is_some_and(|it| it.names.has_pending_chmod(ino));
         if self.cx.trusted()
             && !is_changing
             && let Some(value) = cache.xattr(ino, name)
@@ -123,7 +123,7 @@ impl Names {
 
     /// The attributes of an inode that only this mount can change, if they say that it does not have the extended attribute.
     fn known_without(&self, ino: u64, name: &[u8]) -> Option<v1::Attr> {
-        let known = self.cx.coherence.ahead.lock().known(ino);
+        let known = self.cx.coherence.local(ino).attr;
         known.filter(|attr| !may_have(attr.flags, name))
     }
 

@@ -20,7 +20,7 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use heliofs_proto::ids::Position;
 use meta_client::{ClientError, SessionState};
@@ -120,8 +120,15 @@ impl HandOff<'_> {
 
     fn log_operations(self) {
         let coherence = &self.0.cx.coherence;
-        let operations = QueueLog::new(&coherence.log(), self.0.session().mount());
-        coherence.ahead.lock().queue.keep_log(operations);
+        let mut operations = QueueLog::new(&coherence.log(), self.0.session().mount());
+        match &self.0.outbox.deferral {
+            Some(deferral) => deferral.keep_log(operations),
+            None => {
+                // The bounds of an empty queue tell a successor the mount's ID.
+                operations.publish();
+                *self.0.empty_queue.lock() = operations;
+            }
+        }
     }
 
     /// While this is set, blocked lock calls leave the leader's queue, and new lock and unlock
@@ -140,11 +147,9 @@ impl HandOff<'_> {
     ///
     /// Errors: the session has ended, or the leader does not respond.
     pub async fn suspend(self) -> Result<(SessionState, Snapshot), ClientError> {
-        let ahead = &self.0.cx.coherence.ahead;
-        self.0.data.outbox.return_undeferred();
-        ahead.suspend();
-        let returned = ahead.until(|it| (it.is_idle() && it.returning().is_empty()).then_some(()));
-        returned.await;
+        if let Some(deferral) = &self.0.outbox.deferral {
+            deferral.suspend().await;
+        }
         let session = self.0.session().suspend().await?;
         let incomplete = |error: io::Error| ClientError::Invalid(error.to_string());
         Ok((session, self.snapshot().map_err(incomplete)?))
@@ -181,8 +186,7 @@ impl HandOff<'_> {
             has_reservations: reserved.is_none_or(|scopes| !scopes.is_empty()),
             ..Replay::of(coherence.log().contents()?).snapshot
         };
-        let ahead = coherence.ahead.lock();
-        snapshot.has_reservations |= ahead.inodes_due().is_some();
+        snapshot.has_reservations |= fs.outbox.deferral.iter().any(|it| it.has_reserved_inodes());
         snapshot.repeat_ledger();
         Ok(snapshot)
     }
@@ -191,8 +195,13 @@ impl HandOff<'_> {
     pub fn restore(self, snapshot: &Snapshot, generation: u64) {
         let (fs, coherence) = (self.0, &self.0.cx.coherence);
         if let Some(backlog) = snapshot.backlog.clone() {
-            let mut ahead = coherence.ahead.lock();
-            ahead.queue.inherit(backlog, Instant::now());
+            match &fs.outbox.deferral {
+                Some(deferral) => deferral.inherit(backlog),
+                None => assert!(
+                    backlog.operations.is_empty(),
+                    "`Crashed` announces operations"
+                ),
+            }
         }
         fs.kernel.files.start_at(first_handle(generation));
         fs.kernel.names.dirs.start_at(first_handle(generation));
@@ -231,8 +240,11 @@ impl HandOff<'_> {
         let cx = &self.0.cx;
         cx.space.of(cx.session().id()).reserved = None;
         cx.space.activity.notify_one();
-        cx.coherence.ahead.lock().return_inodes_at(Instant::now());
-        cx.coherence.ahead.work.notify_one();
+        self.0
+            .outbox
+            .deferral
+            .as_ref()
+            .inspect(|it| it.return_reserved_inodes());
     }
 
     /// Logs the files and directories whose acknowledged changes a crash may have lost.

@@ -283,7 +283,7 @@ impl Data {
     ) -> Result<(), Overtaken> {
         let is_acknowledged = {
             let state = inode.state();
-            state.data.progress() == Progress::Staged || state.data.deferral.is_held_back()
+            state.data.progress() == Progress::Staged || state.data.closes().is_held_back()
         };
         match self.take_up(inode, epoch, found) {
             Err(Overtaken::Changed) if !is_acknowledged => Err(Overtaken::ChangedBeforeSync),

@@ -24,8 +24,11 @@ impl Upkeep {
     ///
     /// Errors: the new session ended meanwhile; nothing is lost by that.
     pub(super) async fn adopt(&self, session: &Session) -> Result<(), ClientError> {
+        self.cx.newest.send_replace(session.clone());
         // First, and without a lock: files that are open here may be yet to be made, and calls that hold locks wait for that.
-        self.outbox.send_in(session).await?;
+        if let Some(deferral) = &self.outbox.deferral {
+            deferral.queue.drain_in(session).await?;
+        }
         let fence = self.kernel.fence();
         self.reclaim_early(session, &fence).await;
         // Another mount may be unable to flush a file that is open here. That must not stall this one.

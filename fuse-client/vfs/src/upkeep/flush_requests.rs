@@ -30,7 +30,7 @@ impl Upkeep {
             by_work.entry(work).or_default().push(request);
         }
         for ((ino, scope), requests) in by_work {
-            let (upkeep, session) = (self.clone(), self.outbox.newest());
+            let (upkeep, session) = (self.clone(), self.cx.newest_session());
             self.cx.spawn_until_stop(async move {
                 let error = match scope {
                     FlushScope::Attributes => upkeep.flush_attributes(&session, ino).await,

@@ -53,7 +53,7 @@ impl Upkeep {
     /// `overdue` counts the flushes for earlier queries that have exceeded [`PROMPTLY`]. While
     /// there is one, no other starts, so that `ls -l` waits once and not once for each file.
     async fn respond(self: Arc<Self>, queries: Vec<v1::AttrQuery>, overdue: Arc<AtomicUsize>) {
-        let session = self.outbox.newest();
+        let session = self.cx.newest_session();
         if self.recall_wait().is_some_and(|wait| wait <= STAT_WAIT_MAX) {
             return self
                 .respond_by_returning(&session, &queries, STAT_WAIT_MAX)

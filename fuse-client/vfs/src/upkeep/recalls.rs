@@ -1,12 +1,11 @@
-//! Others want what this mount holds, or it has no more use for it: what it has answered is stored, then the holds are returned.
+//! Flushes the files that other clients wait for, and returns their delegations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use futures::future::{join, join_all};
-use heliofs_proto::ids::Ino;
+use futures::future::join_all;
 use heliofs_proto::task::SpawnBoxed;
 use meta_client::{Recalled, Session};
 use tokio::task::JoinHandle;
@@ -28,9 +27,8 @@ const RETRY_MAX: Duration = Duration::from_secs(3);
 const FLUSHES_MAX: usize = 2;
 
 impl Upkeep {
-    /// Hands what the leader recalls to [`Self::run_returns`] or [`Self::return_files`].
+    /// Handles recalls until the mount ends.
     pub(super) async fn run_recalls(self: Arc<Self>) {
-        let ahead = &self.cx.coherence.ahead;
         let Some(mut recalls) = self.cx.coherence.recalls() else {
             tracing::error!(
                 "the receiver of recalls is already taken, so delegations will not be returned"
@@ -42,49 +40,11 @@ impl Upkeep {
             if recalls.recv_many(&mut recalled, RECALLS_MAX).await == 0 {
                 return;
             }
-            let (session, mut state) = (self.outbox.newest(), ahead.lock());
-            let (directories, files): (Vec<_>, _) = recalled
-                .into_iter()
-                .partition(|it| state.is_leased(it.ino) || session.owes_directory(Ino(it.ino)));
-            let tops = directories.iter().map(|it| it.ino).collect();
-            directories.into_iter().for_each(|it| state.recalled(it));
-            state.give_back_idle_below(&tops, Instant::now());
-            ahead.wake();
-            self.cx.spawn_until_stop(self.clone().return_files(files));
-        }
-    }
-
-    /// Returns directories, whoever wants that; never ends. Nothing is answered ahead meanwhile, so that all that was gets stored.
-    pub(super) async fn run_returns(self: Arc<Self>) {
-        let (ahead, outbox) = (&self.cx.coherence.ahead, &self.outbox);
-        loop {
-            let wanted = ahead.until(|state| {
-                let wanted = state.returning();
-                (!wanted.is_empty()).then(|| (wanted.clone(), state.mark()))
-            });
-            let (wanted, mark) = wanted.await;
-            join(outbox.settle_up_to(mark), outbox.tell_opens(|_, _| true)).await;
-            let directories: Vec<u64> = wanted.iter().map(|it| it.ino).collect();
-            // Most files have holds of their own by now. The others get one before the directories go back.
-            let covered = self.cx.session().recall_covered();
-            {
-                let mut state = ahead.lock();
-                state.policy.proposing(&directories);
-                wanted.iter().for_each(|recall| state.returned(*recall));
+            if let Some(deferral) = &self.outbox.deferral {
+                deferral.take_recalls(&mut recalled);
             }
-            ahead.wake();
-            let upkeep = self.clone();
-            self.cx.spawn_until_stop(async move {
-                upkeep.clone().uncover(covered).await;
-                let session = upkeep.outbox.newest();
-                for recall in wanted {
-                    session.return_directory(Ino(recall.ino));
-                    session.return_lease(recall);
-                }
-                // Not before: the next grant would go back with them.
-                let ahead = &upkeep.cx.coherence.ahead;
-                ahead.lock().policy.proposed(&directories);
-            });
+            self.cx
+                .spawn_until_stop(self.clone().return_files(recalled));
         }
     }
 
@@ -96,7 +56,7 @@ impl Upkeep {
         for recall in recalled {
             recalls.entry(recall.ino).or_default().push(recall);
         }
-        let session = self.outbox.newest();
+        let session = self.cx.newest_session();
         let give_back = |ino| {
             for recall in &recalls[&ino] {
                 session.return_lease(*recall);
@@ -231,7 +191,7 @@ impl Upkeep {
             inodes.retain(|inode| {
                 // A directory's delegation may have let another close return in the meantime.
                 let is_flushed = flushes.get(&inode.ino) >= Some(&flushes_max)
-                    && !inode.state().data.deferral.is_held_back();
+                    && !inode.state().data.closes().is_held_back();
                 let is_done = is_flushed || self.must_flush(inode.ino).is_none();
                 if is_done {
                     give_back(inode.ino);

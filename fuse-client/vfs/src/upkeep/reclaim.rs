@@ -49,7 +49,7 @@ impl Upkeep {
     /// Gives files that only a directory's delegation covers delegations of their own, so that the
     /// directory can go back without the bucket. A file that cannot have one is flushed instead.
     pub(super) async fn uncover(self: Arc<Self>, covered: Vec<Recalled>) {
-        let session = self.outbox.newest();
+        let session = self.cx.newest_session();
         let mut inos: Vec<u64> = covered.iter().map(|recall| recall.ino).collect();
         let mut to_flush = Vec::new();
         loop {

@@ -82,7 +82,7 @@ impl Data {
             .coherence
             .inodes
             .record_loss(inode.ino, &mut state, loss);
-        let records = state.data.staged.take_records();
+        let records = state.data.take_records();
         let (ino, bytes, staged) = (inode.ino, state.data.pieces().bytes(), records.len());
         if let Some(why) = cause.map(Cause::explanation) {
             if let Some(staging) = &self.storage.staging {
@@ -130,15 +130,15 @@ fn loss_of(state: &FileState, why: Overtaken, cause: Option<Cause>) -> Loss {
     };
     let mut loss = Loss::new(cause, errno, &[Flag::List]);
     if matches!(why, Overtaken::Unlocked | Overtaken::ChangedBeforeSync)
-        && !state.data.deferral.is_held_back()
+        && !state.data.closes().is_held_back()
     {
         // The writer learns of it from every call, but it may have only an unchecked `close` left.
         return loss.with(&[Flag::Publish]);
     }
-    let is_staged = state.data.staged.has_records();
+    let is_staged = state.data.staged().has_records();
     if why == Overtaken::Superseded
         && state.handles > 0
-        && !state.data.deferral.is_held_back()
+        && !state.data.closes().is_held_back()
         && !is_staged
     {
         // As after a lost lock, programs continue with what the new region has.

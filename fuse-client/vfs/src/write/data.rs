@@ -17,12 +17,10 @@ use super::reserve::Reservations;
 use super::upload::Uploader;
 use crate::context::Context;
 use crate::context::storage::Storage;
-use crate::deferral::close::backlog::Backlog;
-use crate::deferral::staging::Stager;
+use crate::deferral::Stage;
 use crate::file::inode::{FileState, Inode};
 use crate::outbox::Outbox;
 use crate::read::gather::Reader;
-use crate::recovery::staging::Staging;
 
 /// Files in [`Data::dropped`], which each open looks through. They are needed until the leader has heard that they are closed.
 const DROPPED_MAX: usize = 4096;
@@ -35,9 +33,7 @@ pub(crate) struct Data {
     pub(crate) storage: Arc<Storage>,
     pub(crate) inline: Arc<InlinePolicy>,
     pub(crate) reader: Arc<Reader>,
-    pub(crate) backlog: Arc<Backlog>,
     pub(crate) uploader: Arc<Uploader>,
-    pub(crate) stager: Arc<Stager>,
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) mover: Arc<Mover>,
     pub(crate) loss_log: Arc<LossLog>,
@@ -53,30 +49,25 @@ impl Data {
     /// `abandoned` takes segments that were stored and that no commit will name.
     pub(crate) fn new(
         outbox: &Arc<Outbox>,
-        store: Arc<SegmentStore>,
-        staging: Option<Arc<Staging>>,
+        storage: Arc<Storage>,
+        inline: Arc<InlinePolicy>,
         abandoned: UnboundedSender<SegmentId>,
     ) -> Arc<Self> {
-        if let Some(staging) = &staging {
+        if let Some(staging) = &storage.staging {
             outbox.cx.session().act_as(staging.mount());
         }
         let cx = &outbox.cx;
-        let storage = Storage::new(cx, store, staging);
-        let inline = InlinePolicy::new(cx);
         let reader = Reader::new(cx, outbox, &storage);
-        let backlog = Backlog::new(cx, &storage, &inline);
-        let uploader = Uploader::new(cx, &storage, &backlog, abandoned);
+        let uploader = Uploader::new(outbox, &storage, abandoned);
         Arc::new(Self {
             cx: cx.clone(),
             outbox: outbox.clone(),
-            stager: Stager::new(cx, &storage, &inline, &reader),
-            reservations: Reservations::new(cx, outbox, &inline, &backlog),
+            reservations: Reservations::new(cx, outbox, &inline),
             mover: Mover::new(cx, &storage, &uploader, &inline),
             loss_log: LossLog::new(cx, &storage),
             storage,
             inline,
             reader,
-            backlog,
             uploader,
             dirty: DirtyFiles::default(),
             dropped: Mutex::default(),
@@ -93,6 +84,20 @@ impl Data {
 
     pub(crate) fn store(&self) -> Arc<SegmentStore> {
         self.storage.store()
+    }
+
+    /// Whether a file may stay dirty after its `close`.
+    pub(crate) fn may_defer(&self, inode: &Inode) -> bool {
+        (self.outbox.deferral.as_ref()).is_some_and(|it| it.closes.may_defer(inode))
+    }
+
+    /// Whether all of a file's data is staged after this call. Only a client with writeback stages.
+    pub(crate) async fn stage(&self, inode: &Arc<Inode>, whose: Stage) -> bool {
+        let Some(deferral) = &self.outbox.deferral else {
+            return false;
+        };
+        // An error means that the data is lost, which the caller's flush reports.
+        deferral.stager.stage(self, inode, whose).await == Ok(true)
     }
 
     /// An inode lost its last name: data that nobody has open can be forgotten. Without the write lease somebody else may have it

@@ -324,7 +324,7 @@ impl Data {
     async fn wait_for_queued(&self, files: &mut [Flushed<'_>]) {
         let mut inos = Vec::new();
         for file in files.iter() {
-            if file.inode.state().data.deferral.queued().is_some() {
+            if file.inode.state().data.closes().queued().is_some() {
                 inos.push(file.inode.ino);
             }
         }
@@ -335,7 +335,7 @@ impl Data {
         for file in files.iter_mut().filter(|it| inos.contains(&it.inode.ino)) {
             let mut state = file.inode.state();
             if settled.is_ok() {
-                state.data.deferral.take_queued();
+                state.data.take_queued();
             }
             file.outcome = state
                 .data
@@ -703,9 +703,9 @@ impl Data {
         let is_too_much = {
             let state = inode.state();
             // What a close has acknowledged is never dropped for others' excess. The backlog bounds it.
-            !state.data.deferral.is_held_back()
+            !state.data.closes().is_held_back()
                 && state.data.pieces().memory() > 0
-                && (!state.data.staged.has_records() || budget.keeps_too_much(2))
+                && (!state.data.staged().has_records() || budget.keeps_too_much(2))
         };
         if is_too_much {
             self.give_over(inode, Overtaken::Refused(errno));

@@ -2,14 +2,13 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use heliofs_proto::task::SpawnBoxed;
 use tokio::sync::Semaphore;
 
-use crate::deferral::staging::Stage;
+use crate::deferral::Stage;
 use crate::errno::{Errno, FsResult};
 use crate::file::inode::{FileState, Inode};
 use crate::write::Data;
@@ -91,14 +90,13 @@ impl Flusher {
                     _ = tick.tick() => {}
                 }
             };
-            let is_urgent = self.data.backlog.is_urgent.swap(false, Ordering::Relaxed);
-            for inodes in self.data.groups(self.due(is_urgent)) {
+            let deferral = self.data.outbox.deferral.as_ref();
+            let urgent = deferral.filter(|it| it.backlog.take_urgency());
+            for inodes in self.data.groups(self.due(urgent.is_some())) {
                 // Groups that are held up hold up no others; with all turns taken there is enough to do.
                 let another = || Arc::clone(&self.turns).try_acquire_owned().ok();
                 let Some(turn) = turn.take().or_else(another) else {
-                    if is_urgent && self.data.backlog.is_backlog_long() {
-                        self.data.backlog.hurry();
-                    }
+                    urgent.inspect(|it| it.backlog.renew_urgency());
                     break;
                 };
                 let group = Flushing::new(inodes);
@@ -161,7 +159,7 @@ impl Flusher {
                 too_many = too_many.saturating_sub(1);
                 pressed
                     || *age >= flush_age
-                    || *age >= closed_age && inode.state().data.deferral.is_closed()
+                    || *age >= closed_age && inode.state().data.closes().is_closed()
             })
             .map(|(_, bytes, inode)| (inode, bytes))
             .collect()
@@ -172,7 +170,7 @@ impl Flusher {
         let flush_age = self.data.cx.options.flush_age;
         state
             .data
-            .staged
+            .staged()
             .at()
             .is_none_or(|at| now - at >= flush_age)
             && state.data.is_unsafe()
@@ -194,9 +192,7 @@ impl Flusher {
         if self.data.storage.stages() {
             for inode in &inodes {
                 // What can't be staged is stored.
-                if let Err(error) = self.data.stager.stage(inode, Stage::Private).await {
-                    tracing::debug!(ino = inode.ino, %error, "not staged");
-                }
+                self.data.stage(inode, Stage::Private).await;
             }
             let now = Instant::now();
             inodes.retain(|inode| {
@@ -237,8 +233,7 @@ impl Flusher {
             .for_each_concurrent(RELIEVED, |inode| async move {
                 let is_pressed = self.data.cx.coherence.budget.is_pressed();
                 // What could not be staged is flushed by the flusher.
-                if is_pressed && let Ok(true) = self.data.stager.stage(&inode, Stage::Private).await
-                {
+                if is_pressed && self.data.stage(&inode, Stage::Private).await {
                     inode.release_staged();
                 }
             })
@@ -275,8 +270,7 @@ impl Data {
         for ino in inos {
             let inode = self.dirty.lock().get(&ino).cloned();
             if let Some(inode) = &inode
-                && (self.stager.stage(inode, Stage::All).await == Ok(true)
-                    || !inode.state().data.is_unsafe())
+                && (self.stage(inode, Stage::All).await || !inode.state().data.is_unsafe())
             {
                 staged += 1;
             } else {
@@ -321,11 +315,11 @@ impl Data {
         let mut closed = self.all_dirty();
         closed.retain(|inode| {
             let state = inode.state();
-            state.data.deferral.is_held_back() && state.data.is_unsafe()
+            state.data.closes().is_held_back() && state.data.is_unsafe()
         });
         // With --writeback the local disk will do, as for fsync. What is lost is so for the flush, too.
         let unstaged = futures::stream::iter(closed).map(|inode| async move {
-            (self.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
+            (!self.stage(&inode, Stage::Synced).await).then_some(inode)
         });
         let unstaged: Vec<_> = unstaged.buffer_unordered(PARALLEL).collect().await;
         let closed: Vec<_> = unstaged.into_iter().flatten().collect();

@@ -122,7 +122,7 @@ impl Data {
         }
         let has_room = !state.data.health.is_refused() && !self.mover.is_full(ino);
         // Staged bytes may have left the memory.
-        (has_room && !state.data.staged.has_records()).then(|| state.data.pieces().bytes())
+        (has_room && !state.data.staged().has_records()).then(|| state.data.pieces().bytes())
     }
 
     /// Somebody waits for this file's flush: seals its data inline if the policy admits that.
@@ -140,7 +140,7 @@ impl Data {
         let (waiting, first, upload) = {
             let mut state = inode.state();
             // A database waits for one flush of its log at a time, so only latency counts for it.
-            let is_new = state.size_hint == 0 && state.data.deferral.queued().is_none();
+            let is_new = state.size_hint == 0 && state.data.closes().queued().is_none();
             let is_heavy = |it: &u64| (LIGHT_BYTES_MAX + 1..=COMMAND_BYTES_MAX as u64).contains(it);
             let needed = self.allowance_needed(inode.ino, &state);
             let bytes = needed.filter(|it| is_new && is_heavy(it))?;

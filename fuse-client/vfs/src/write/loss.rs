@@ -59,12 +59,12 @@ impl LossLog {
     pub(crate) fn report_loss(self: &Arc<Self>, inode: &Inode, state: &FileState, cause: Cause) {
         let mut parts = Vec::new();
         let is_in_memory_only =
-            state.data.pieces().has_unsafe() || !state.data.staged.has_records();
+            state.data.pieces().has_unsafe() || !state.data.staged().has_records();
         // Its writer gets ENOSPC or EDQUOT, and a copy of each attempt would let it fill this disk
         // instead. Mapped pages have no writer who could be told.
         let is_reported = state.data.is_rejected()
             && state.data.writer().is_some()
-            && !state.data.staged.has_records();
+            && !state.data.staged().has_records();
         if is_in_memory_only && !is_reported && self.cx.options.staging.is_some() {
             state
                 .data
@@ -88,7 +88,7 @@ impl LossLog {
                 ranges: Vec::new(),
             },
             bytes: state.data.pieces().bytes(),
-            staged: state.data.staged.records().len(),
+            staged: state.data.staged().records().len(),
             parts,
             name: inode.created_as.lock().clone(),
         });

@@ -15,7 +15,6 @@ use meta_client::Session;
 
 use super::inline::InlinePolicy;
 use crate::context::Context;
-use crate::deferral::close::backlog::Backlog;
 use crate::errno::{Errno, FsResult};
 use crate::file::inode::{FileState, Inode};
 use crate::outbox::Outbox;
@@ -50,7 +49,6 @@ pub(crate) struct Reservations {
     cx: Arc<Context>,
     outbox: Arc<Outbox>,
     inline: Arc<InlinePolicy>,
-    backlog: Arc<Backlog>,
 }
 
 impl Reservations {
@@ -58,13 +56,11 @@ impl Reservations {
         cx: &Arc<Context>,
         outbox: &Arc<Outbox>,
         inline: &Arc<InlinePolicy>,
-        backlog: &Arc<Backlog>,
     ) -> Arc<Self> {
         Arc::new(Self {
             cx: cx.clone(),
             outbox: outbox.clone(),
             inline: inline.clone(),
-            backlog: backlog.clone(),
         })
     }
 
@@ -203,7 +199,11 @@ impl Reservations {
     /// Covers the file's dirty data, and sees to it that `more` bytes are spare.
     async fn try_reserve(&self, inode: &Inode, more: u64) -> Outcome {
         let session = self.cx.session();
-        self.learn_delegated_scope(inode.ino);
+        if let Some(deferral) = &self.outbox.deferral
+            && let Some(scope) = deferral.names.scope_of(inode.ino)
+        {
+            self.cx.space.saw(inode.ino, scope);
+        }
         if let Ok(outcome) = self.cover(&session, inode, more) {
             return outcome;
         }
@@ -214,16 +214,6 @@ impl Reservations {
                 tracing::debug!(ino = inode.ino, %error, "cannot reserve space");
                 Outcome::Denied
             })
-    }
-
-    /// No reply names the scope of a file that was created or opened in a delegated directory.
-    fn learn_delegated_scope(&self, ino: u64) {
-        let coherence = &self.cx.coherence;
-        let known = coherence.ahead.lock().known(ino);
-        let attr = known.or_else(|| Some(coherence.cache.attr(ino)?.0));
-        if let Some(scope) = attr.and_then(|attr| coherence.ahead.lock().scope_of(&attr)) {
-            self.cx.space.saw(ino, scope);
-        }
     }
 
     async fn ask_for_space(
@@ -257,7 +247,10 @@ impl Reservations {
             match self.send_reserve(session, keep, op).await? {
                 granted if granted.contended => return Ok(Outcome::Contended),
                 granted if granted.bytes < bytes => break,
-                granted => self.backlog.reserved(held, granted.bytes - bytes),
+                granted if let Some(deferral) = &self.outbox.deferral => {
+                    deferral.backlog.reserved(held, granted.bytes - bytes)
+                }
+                _ => {}
             }
         }
         Ok(Outcome::Denied)
@@ -323,8 +316,8 @@ impl Reservations {
         mut op: v1::Reserve,
     ) -> FsResult<v1::Granted> {
         let (space, ino) = (&self.cx.space, op.ino);
-        // The outbox manages the reserved inodes.
-        op.keeps_inodes = true;
+        // Only deferred creates need reserved inodes, which a predecessor may have left.
+        op.keeps_inodes = self.outbox.deferral.is_some();
         op.keep.extend(keep.iter().map(|(&scope, &bytes)| v1::Kept {
             scope,
             bytes,

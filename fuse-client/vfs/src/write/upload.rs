@@ -14,13 +14,13 @@ use super::pack::Packer;
 use super::segment_ids::SegmentIds;
 use crate::context::Context;
 use crate::context::storage::Storage;
-use crate::deferral::close::backlog::Backlog;
 use crate::errno::Errno;
 use crate::file::buffer::batches::{Awaited, Upload};
 use crate::file::buffer::pieces::{FILE_PAGE_BYTES, Frame, Held};
 use crate::file::buffer::stored::Stored;
 use crate::file::buffer::stored::Uploaded;
 use crate::file::inode::{FileState, Inode};
+use crate::outbox::Outbox;
 use crate::write::Data;
 
 /// Uploaded batches that wait for a commit before one is made without anybody asking: their bytes stay in memory until then.
@@ -56,7 +56,7 @@ pub(crate) enum Sealing {
 pub(crate) struct Uploader {
     pub(super) cx: Arc<Context>,
     storage: Arc<Storage>,
-    backlog: Arc<Backlog>,
+    outbox: Arc<Outbox>,
     pub(crate) segment_ids: SegmentIds,
     /// Takes segments that were stored and that no commit will name.
     abandoned: UnboundedSender<SegmentId>,
@@ -69,11 +69,11 @@ pub(crate) struct Uploader {
 
 impl Uploader {
     pub(crate) fn new(
-        cx: &Arc<Context>,
+        outbox: &Arc<Outbox>,
         storage: &Arc<Storage>,
-        backlog: &Arc<Backlog>,
         abandoned: UnboundedSender<SegmentId>,
     ) -> Arc<Self> {
+        let cx = &outbox.cx;
         let spare_bytes = cx.coherence.budget.bytes_max() / 4;
         let copies = (spare_bytes / cx.options.segment_bytes.max(1)).max(COPIED_UPLOADS);
         let is_staged = storage.staging.as_ref().is_some_and(|it| it.is_active());
@@ -81,7 +81,7 @@ impl Uploader {
         Arc::new(Self {
             cx: cx.clone(),
             storage: storage.clone(),
-            backlog: backlog.clone(),
+            outbox: outbox.clone(),
             segment_ids: SegmentIds::default(),
             abandoned,
             packer: Packer::default(),
@@ -144,7 +144,10 @@ impl Uploader {
             }
             _ => store.put_for_file(segment, 0),
         };
-        let stored = self.backlog.measured(bytes, put).await;
+        let stored = match &self.outbox.deferral {
+            Some(deferral) => Box::pin(deferral.backlog.measured(bytes, put)).await,
+            None => put.await,
+        };
         self.has_failed.store(stored.is_err(), Ordering::Relaxed);
         record.dirty = stored.map_err(|error| {
             // The store has said why, and whoever wants the data stored says of which file it is.

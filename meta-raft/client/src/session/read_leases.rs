@@ -4,6 +4,9 @@
 //! Only responses that carry a lease are kept, and they are kept in the order of the stream, so
 //! nothing here is older than its lease. Forgetting is always safe: the leader still counts the
 //! lease, and its recall is answered regardless.
+//!
+//! A directory's lease may outlast the session's own commands. A name is then no longer denied from
+//! the moment at which a command names it, because others may see the change before its reply comes.
 
 mod calls;
 mod directory;
@@ -14,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Position;
-use heliofs_proto::v1::{self, request, response};
+use heliofs_proto::v1::{self, FileKind, command::Op, request, response};
 use lru::LruCache;
 use prost::Message;
 
@@ -100,8 +103,49 @@ impl ReadLeases {
             (request::Body::Lookup(ask), _) if response.error() == FsError::NotFound => {
                 self.keep_names(ask.parent, at, |it| it.add_missing(&ask.name));
             }
+            (_, Some(response::Body::Reply(reply))) if let Some(made) = reply.attr => {
+                let at = reply.position.unwrap_or_default().into();
+                self.keep_names(made.ino, at, |it| *it = Directory::empty());
+            }
             _ => {}
         }
+    }
+
+    /// A command of this session may take effect from now on.
+    pub(super) fn editing(&mut self, op: &Op) {
+        for (parent, name) in op.entries() {
+            if let Some((_, at)) = self.directory(parent) {
+                self.keep_names(parent, at, |it| it.edit(name));
+            }
+        }
+    }
+
+    /// That command has its reply. Returns whether it has removed a name, which is denied again.
+    pub(super) fn edited(&mut self, op: &Op, response: &v1::Response) -> bool {
+        let Some(response::Body::Reply(reply)) = &response.body else {
+            return false;
+        };
+        // A rename between two links of one file does nothing.
+        let has_one_name = |it: v1::Attr| it.nlink == 1 || it.kind() == FileKind::Directory;
+        let removes_first = match op {
+            _ if reply.error() != FsError::None => false,
+            Op::Unlink(_) => true,
+            Op::Rename(op) => !op.exchange && reply.attr.is_some_and(has_one_name),
+            _ => false,
+        };
+        let at = Position::from(reply.position.unwrap_or_default());
+        for (index, (parent, name)) in op.entries().into_iter().enumerate() {
+            // Replies come in any order, so a later command may have made the name again.
+            if self.directory(parent).is_some_and(|(_, known)| known <= at) {
+                self.keep_names(parent, at, |it| {
+                    it.edit(name);
+                    if removes_first && index == 0 {
+                        it.add_missing(name);
+                    }
+                });
+            }
+        }
+        removes_first
     }
 
     fn keep_file(&mut self, opened: &v1::Opened, at: Position) {
@@ -173,6 +217,10 @@ impl ReadLeases {
     ) -> Option<(v1::DirPage, Position)> {
         let (directory, at) = self.directory(ino)?;
         Some((directory.page(after, entries_max)?, at))
+    }
+
+    pub(super) fn knows_all_names(&mut self, ino: u64) -> bool {
+        self.directory(ino).is_some_and(|(it, _)| it.is_complete)
     }
 
     pub(super) fn is_missing(&mut self, parent: u64, name: &[u8]) -> bool {

@@ -201,8 +201,15 @@ impl Shared {
         let (caller, answer) = oneshot::channel();
         let mut state = self.state.lock();
         let id = state.submit(body, Some(caller), Instant::now())?;
+        self.keep_leases(&mut state, id);
         wake(state);
         Ok((id, answer))
+    }
+
+    fn keep_leases(&self, state: &mut State, id: u64) {
+        if (self.options.watcher.as_ref()).is_some_and(|it| it.leases_names()) {
+            state.keep_leases(id);
+        }
     }
 
     /// As [`Self::submit`] for a read.
@@ -233,7 +240,8 @@ impl Shared {
     ) -> Result<AnswerReceiver, ClientError> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.state.lock();
-        state.submit_create_open(command, caller, Instant::now())?;
+        let id = state.submit_create_open(command, caller, Instant::now())?;
+        self.keep_leases(&mut state, id);
         wake(state);
         Ok(answer)
     }

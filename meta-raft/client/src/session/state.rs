@@ -57,7 +57,7 @@ enum Phase {
     Gone(String),
 }
 
-/// What a read asks for besides its answer.
+/// What a request asks for besides its answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Wish {
     Nothing,
@@ -340,12 +340,12 @@ impl State {
         command: v1::Command,
         caller: oneshot::Sender<Outcome>,
         now: Instant,
-    ) -> Result<(), ClientError> {
+    ) -> Result<u64, ClientError> {
         let id = self.submit(Body::Command(command), Some(caller), now)?;
         if let Some(pending) = self.pending.get_mut(&id) {
             pending.keeps_open = true;
         }
-        Ok(())
+        Ok(id)
     }
 
     /// As [`State::submit`] for a batch, whose outcome is waited for without bound.

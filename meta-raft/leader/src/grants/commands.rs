@@ -36,6 +36,7 @@ impl Grants {
         &mut self,
         applied: &AppliedItem<'_>,
         effects: &Effects,
+        keeps_leases: bool,
         post: Post<'_>,
     ) -> Barrier {
         let command: &v1::Command = &applied.command;
@@ -62,7 +63,13 @@ impl Grants {
                 self.before_showing(NOBODY, inos, post.now)
             }
         };
-        self.change(effects.inos(), by, earlier, post)
+        let kept = keeps_leases.then(|| kept_directories(applied, effects));
+        self.change(
+            effects.inos(),
+            (by, &kept.unwrap_or_default()),
+            earlier,
+            post,
+        )
     }
 
     /// The directories of a namespace operation, if a read of them would not have to wait now.
@@ -80,4 +87,23 @@ impl Grants {
         let parents = [applied.reply.parent, applied.reply.new_parent];
         parents.map(|parent| parent.filter(|it| may_show && !it.held))
     }
+}
+
+/// The directories in which a command has changed only the names that its client expects. A removal
+/// may also create the trash, for example.
+fn kept_directories(applied: &AppliedItem<'_>, effects: &Effects) -> Vec<u64> {
+    let Some(op) = &applied.command.op else {
+        return Vec::new();
+    };
+    let entries = op.entries();
+    let subject = applied.reply.attr.filter(|_| matches!(op, Op::SetAttr(_)));
+    let directory = subject.filter(|it| it.kind() == v1::FileKind::Directory);
+    let named = (entries.iter().map(|it| it.0)).chain(directory.map(|it| it.ino));
+    named
+        .filter(|&ino| {
+            effects
+                .names(ino)
+                .all(|name| entries.contains(&(ino, name)))
+        })
+        .collect()
 }

@@ -45,7 +45,7 @@ impl Scene {
     fn change(&mut self, by: u64, inos: &[u64]) -> Barrier {
         let post = self.sessions.post(Position::START, self.now);
         self.grants
-            .change(inos.iter().copied(), by, Barrier::default(), post)
+            .change(inos.iter().copied(), (by, &[]), Barrier::default(), post)
     }
 
     fn rename(&mut self, by: u64, directory: u64) -> Barrier {

@@ -8,7 +8,20 @@ use heliofs_proto::v1::{self, FileKind, response::Body};
 use super::{Soft, Wake};
 use crate::interest::{Told, What};
 
+/// The directory that a command has created, and the position at which it was empty.
+pub(super) fn new_directory(reply: &v1::Reply) -> Option<(u64, Position)> {
+    let attr = (reply.attr).filter(|it| reply.created && it.kind() == FileKind::Directory)?;
+    Some((attr.ino, reply.position?.into()))
+}
+
 impl Soft {
+    /// Whether the session has the lease of an inode that has not changed since `position`.
+    pub(super) fn is_leased_since(&self, session: u64, (ino, position): (u64, Position)) -> bool {
+        let granted = self.grants.interest.table.get(session, ino);
+        granted.has(What::LEASE)
+            && !(self.history).may_have_changed(position, self.seen, |it| it == ino)
+    }
+
     /// Whether the next leader would wait for the session's lease. That of a mirror does not.
     pub(crate) fn honors_lease(&self, session: u64) -> bool {
         let known = self.sessions.get(session);

@@ -1,10 +1,10 @@
 //! The sessions of one volume: their streams, and when each was last heard.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
-use heliofs_proto::limits::LEASE_WAIT;
+use heliofs_proto::limits::{IN_FLIGHT_MAX, LEASE_WAIT};
 use heliofs_proto::v1;
 
 use super::ClientFacts;
@@ -41,6 +41,9 @@ pub(crate) struct Session {
     pub(super) stored: v1::Stored,
     /// It has declared on this stream that its delegations cover all that it holds back.
     pub(super) has_declared: bool,
+    /// The sequence numbers of the commands on this stream that keep its leases of directories. A
+    /// command from an earlier stream recalls them, because a new worker does not know its names.
+    keeping: BTreeSet<u64>,
 }
 
 impl Session {
@@ -61,6 +64,7 @@ impl Session {
             lock_waits: 0,
             stored: v1::Stored::default(),
             has_declared: false,
+            keeping: BTreeSet::new(),
         }
     }
 
@@ -202,6 +206,22 @@ impl Sessions {
         if let Some((stream, _)) = self.all.remove(&session).and_then(|it| it.stream) {
             self.by_stream.remove(&stream);
         }
+    }
+
+    /// See `ClientFrame.wants_read_lease`. A command that is forgotten here only costs a recall.
+    pub(crate) fn keep_leases(&mut self, session: u64, sequence: u64) {
+        if let Some(known) = self.get_mut(session) {
+            known.keeping.insert(sequence);
+            if known.keeping.len() > IN_FLIGHT_MAX {
+                known.keeping.pop_first();
+            }
+        }
+    }
+
+    /// Whether a command that has just been applied keeps leases.
+    pub(super) fn take_keeping(&mut self, command: &v1::Command) -> bool {
+        self.get_mut(command.session)
+            .is_some_and(|it| it.keeping.remove(&command.sequence))
     }
 
     /// Keeps the session's report for operators.

@@ -9,6 +9,7 @@ use heliofs_proto::v1::{self, FsError, command::Op};
 
 use super::covering::files_in;
 use super::history::Recent;
+use super::leasing::new_directory;
 use super::{Makes, Soft, Telling, Wake};
 use crate::Pinned;
 use crate::grants::Post;
@@ -29,6 +30,7 @@ impl Soft {
             self.begin_writing(command.session, ino, now);
         }
         let by = self.sessions.stream_of(command.session);
+        let keeps_leases = !self.mirror && self.sessions.take_keeping(command);
         let post = self.sessions.post(position, now);
         let distant = self.grants.recall_ahead(applied, post);
         let effects = match &command.op {
@@ -52,7 +54,9 @@ impl Soft {
                 effects
             }
         };
-        let barrier = self.grants.outdate_read_leases(applied, &effects, post);
+        let barrier = self
+            .grants
+            .outdate_read_leases(applied, &effects, keeps_leases, post);
         if !self.mirror {
             self.grants.delay_reply(position.seq, barrier);
         }
@@ -74,6 +78,9 @@ impl Soft {
         }
 
         let reply = &applied.reply;
+        if let Some(made) = new_directory(reply).filter(|_| keeps_leases) {
+            self.grant_read_lease(command.session, made, &v1::Response::default());
+        }
         let refused = reply.error() != FsError::None;
         // The answer to a repeated command is of the position where it first took effect.
         let repeated = !refused
@@ -194,6 +201,7 @@ impl Soft {
         outbox.send(Outgoing::Response(v1::Response {
             id,
             registration: self.opens.made(session, made),
+            read_lease: new_directory(&reply).is_some_and(|it| self.is_leased_since(session, it)),
             ..reads::carrying(v1::response::Body::Reply(reply))
         }));
     }

@@ -32,7 +32,7 @@ pub(crate) struct Backlog {
     /// Bytes that were closed early since the flusher was last hurried.
     closed: AtomicU64,
     /// The flusher is to take closed files whatever their age.
-    pub(crate) is_urgent: AtomicBool,
+    is_urgent: AtomicBool,
 }
 
 impl Backlog {
@@ -92,7 +92,7 @@ impl Backlog {
     }
 
     /// Whether the backlog is short enough for this file's `close` to return early.
-    pub(crate) async fn backlog_admits(&self, inode: &Inode) -> bool {
+    pub(super) async fn backlog_admits(&self, inode: &Inode) -> bool {
         let (bytes, is_inline) = {
             let state = inode.state();
             (
@@ -124,7 +124,7 @@ impl Backlog {
     }
 
     /// Uploads begin at half of the allowance, so that a steady writer never has to wait.
-    pub(crate) fn is_backlog_long(&self) -> bool {
+    fn is_backlog_long(&self) -> bool {
         !self.uploads_in_time(self.bytes() * 2)
     }
 
@@ -135,8 +135,20 @@ impl Backlog {
         }
     }
 
+    /// Whether the flusher is to take all closed files now.
+    pub(crate) fn take_urgency(&self) -> bool {
+        self.is_urgent.swap(false, Ordering::Relaxed)
+    }
+
+    /// The flusher has had to leave some of them for its next round.
+    pub(crate) fn renew_urgency(&self) {
+        if self.is_backlog_long() {
+            self.hurry();
+        }
+    }
+
     /// Starts the flush of closed files. Returns whether any were closed since the last time.
-    pub(crate) fn hurry(&self) -> bool {
+    fn hurry(&self) -> bool {
         self.is_urgent.store(true, Ordering::Relaxed);
         self.cx.coherence.budget.press();
         self.closed.swap(0, Ordering::Relaxed) > 0

@@ -1,4 +1,4 @@
-//! Directories that were there before: when it pays to ask for their leases, and what is known of them then.
+//! Decides when it pays to request the delegation of an existing directory, and takes in its listing.
 
 mod burst;
 mod left_out;
@@ -47,7 +47,7 @@ struct Counted {
     asked: Option<Instant>,
 }
 
-/// See the module.
+/// Decides which directories are worth a request.
 #[derive(Debug)]
 pub(crate) struct DelegationPolicy {
     burst: Option<Burst>,

@@ -1,4 +1,4 @@
-//! Sends the changes that were answered: one batch at a time, each once, also after the end of a session.
+//! Sends the deferred operations: one batch at a time, each once, also after the end of a session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,16 +10,21 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, change};
 use meta_client::{ClientError, Session};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cache::meta_cache::position_of;
-use crate::context::paths;
+use crate::context::{Context, paths};
 use crate::deferral::queue::Queued;
 use crate::deferral::queue::rejection::Rejected;
+use crate::deferral::{close::queued, recalls::report_opens};
 use crate::errno::{Errno, FsResult};
 use crate::file::base::Base;
 use crate::file::inode::Privileges;
-use crate::outbox::{BATCH, Outbox, WAIT_MAX};
+use crate::outbox::WAIT_MAX;
+use crate::write::Data;
+
+/// The most operations in one batch.
+pub(super) const BATCH: usize = 64;
 
 /// How long a change waits for others to travel with, unless somebody waits for it. An entry of the log costs a node as much as
 /// a dozen changes in it.
@@ -32,21 +37,15 @@ const INOS_LOW: u64 = 2048;
 /// The pause before a batch is sent again to a volume that is read-only for the moment.
 const READ_ONLY_PAUSE: Duration = Duration::from_millis(250);
 
-/// What the data path has to know about a file after a deferred operation.
-pub(crate) enum Fate<'a> {
-    /// Its data was committed at this position.
-    Committed(&'a v1::FileCommit, Position),
-    /// It has lost its last name.
-    Orphaned(u64),
-    /// It may have moved to the trash.
-    Trashed(u64),
-    /// Its creation was rejected.
-    NotCreated(&'a v1::Create),
+/// The task that sends batches, and tells the data path what they have done to files.
+pub(in crate::deferral) struct Sender {
+    pub(in crate::deferral) cx: Arc<Context>,
+    pub(in crate::deferral) data: Arc<Data>,
 }
 
-impl Outbox {
-    /// Sends what was answered ahead, until the mount ends.
-    pub(crate) async fn run_ahead(self: Arc<Self>, notify: impl Fn(Fate<'_>)) {
+impl Sender {
+    /// Runs until the mount ends.
+    pub(in crate::deferral) async fn run(self) {
         let ahead = &self.cx.coherence.ahead;
         let stop = self.cx.stop.clone();
         loop {
@@ -66,7 +65,7 @@ impl Outbox {
                 }
             }
             let changes = ahead.lock().take(BATCH);
-            self.send_changes(changes, &notify).await;
+            self.send_changes(changes).await;
         }
     }
 
@@ -89,34 +88,6 @@ impl Outbox {
         self.cx.coherence.ahead.wake();
     }
 
-    /// Sends what was answered in a new session, and waits for its outcome.
-    ///
-    /// Errors: that session has ended, too.
-    pub(crate) async fn send_in(&self, session: &Session) -> Result<(), ClientError> {
-        self.newest.send_replace(session.clone());
-        let mark = self.cx.coherence.ahead.lock().mark();
-        tokio::select! {
-            () = self.settle_up_to(mark) => Ok(()),
-            why = session.ended() => Err(ClientError::SessionGone(why)),
-        }
-    }
-
-    /// Sends the operations of a crashed worker, and waits for their outcome.
-    ///
-    /// Errors: the cluster does not respond.
-    pub(crate) async fn send_inherited(&self) -> Result<(), ClientError> {
-        let ahead = &self.cx.coherence.ahead;
-        ahead.lock().queue.unpause();
-        let mark = ahead.lock().mark();
-        // Longer than the wait for a read-only volume, which ends with an outcome.
-        let waited = 2 * WAIT_MAX;
-        let settled = timeout(waited, self.settle_up_to(mark)).await;
-        settled.map_err(|_| ClientError::Unavailable {
-            waited,
-            detail: "the deferred operations of the crashed worker were not committed".to_owned(),
-        })
-    }
-
     /// Sends a batch in one session after the other, until one is answered.
     ///
     /// Errors: it is refused as a whole, or a forced promotion has fenced what was answered before it.
@@ -127,7 +98,7 @@ impl Outbox {
             id: ahead.lock().queue.batch_id(changes.len(), rand::random()),
         };
         scopeguard::defer! { ahead.lock().is_read_only = false; }
-        let (mut newest, mut rejected_since) = (self.newest.subscribe(), None);
+        let (mut newest, mut rejected_since) = (self.cx.newest.subscribe(), None);
         loop {
             let (session, answered_in) = (newest.borrow_and_update().clone(), self.cx.session());
             if session.seen().epoch > answered_in.seen().epoch && session.id() != answered_in.id() {
@@ -173,17 +144,17 @@ impl Outbox {
         !welcome.read_only && (!welcome.mirror || may_move)
     }
 
-    async fn send_changes(&self, changes: Vec<Queued>, notify: impl Fn(Fate<'_>)) {
+    async fn send_changes(&self, changes: Vec<Queued>) {
         if changes.is_empty() {
             return;
         }
         // An open file outlives its name only if the server knows of it.
         let loses_name = |ino: Ino| changes.iter().any(|it| it.unnamed() == Some(ino.0));
-        self.tell_opens(|ino, _| loses_name(ino)).await;
+        report_opens(&self.cx, |ino, _| loses_name(ino)).await;
         let generation = self.cx.generation();
         let (session, reply) = match self.send_surely(&changes).await {
             Ok(answered) => answered,
-            Err(errno) => return self.changes_failed(Rejected::All, errno, &notify),
+            Err(errno) => return self.changes_failed(Rejected::All, errno),
         };
         let at = position_of(reply.position);
         self.cx.metrics.ahead_batches.inc();
@@ -191,7 +162,7 @@ impl Outbox {
         self.forget_changed(done, at);
         // Before they leave the queue, because a flush takes data that is left then for rejected.
         for commit in done.iter().filter_map(Queued::commit) {
-            notify(Fate::Committed(commit, at));
+            queued::commit_applied(&self.data, commit, at);
         }
         self.cx.forget_told(&reply);
         let known = {
@@ -236,7 +207,7 @@ impl Outbox {
         if let Some(first) = refused.first() {
             self.cx.coherence.ahead.wake();
             match self.examine(&session, first, reply.refused()).await {
-                Some(rejected) => self.changes_failed(rejected, reply.refused().into(), &notify),
+                Some(rejected) => self.changes_failed(rejected, reply.refused().into()),
                 None => drop(self.cx.coherence.ahead.lock().queue.revise(|_| true)),
             }
         } else if !reply.deferrable {
@@ -246,13 +217,12 @@ impl Outbox {
         if !reply.forget.is_empty() {
             let unnamed = done.iter().filter_map(Queued::unnamed);
             let kept = unnamed.filter(|ino| !reply.orphans.contains(ino));
-            kept.map(Fate::Trashed).for_each(&notify);
+            kept.for_each(|ino| self.data.trashed(ino));
         }
         reply
             .orphans
-            .into_iter()
-            .map(Fate::Orphaned)
-            .for_each(notify);
+            .iter()
+            .for_each(|ino| self.data.orphaned(*ino));
     }
 
     /// What the caches know from before these changes is outdated; files that they made have a content now.
@@ -327,7 +297,7 @@ impl Outbox {
     }
 
     /// Counts and logs the rejected operations and those that depend on them.
-    fn changes_failed(&self, rejected: Rejected, errno: Errno, notify: impl Fn(Fate<'_>)) {
+    fn changes_failed(&self, rejected: Rejected, errno: Errno) {
         let lost = {
             let mut state = self.cx.coherence.ahead.lock();
             let (lost, leased) = state.reject(rejected, errno);
@@ -339,7 +309,7 @@ impl Outbox {
             let (ino, change) = paths::describe(&queued.change);
             let name = match queued.change.op {
                 Some(change::Op::Create(op)) => {
-                    notify(Fate::NotCreated(&op));
+                    self.data.create_rejected(op.ino, op.parent, &op.name);
                     Some(op.name)
                 }
                 Some(change::Op::Link(op)) => Some(op.name),

@@ -61,7 +61,7 @@ fn operations_stay_in_order_behind_a_commit_of_their_file() {
     queue.finish_sent();
     assert_eq!(queue.status(last), Status::Ready);
     queue.finish(last);
-    assert!(queue.entries.is_empty() && queue.pending.is_empty() && queue.committing.is_empty());
+    assert!(queue.entries.is_empty() && queue.pending.is_empty());
 }
 
 #[test]

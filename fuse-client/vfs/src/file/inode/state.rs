@@ -111,7 +111,7 @@ impl FileState {
 
     /// Shows what is not committed yet in attributes that the server gave.
     pub(crate) fn overlay(&self, attr: &mut v1::Attr) {
-        if !self.data.is_empty() && self.data.deferral.queued().is_some() {
+        if !self.data.is_empty() && self.data.closes().queued().is_some() {
             // The file has no other content, and `attr` may count these bytes already.
             attr.allocated = 0;
         }

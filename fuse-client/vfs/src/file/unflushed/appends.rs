@@ -7,10 +7,10 @@ use crate::file::buffer::tail::{End, Shift};
 impl Unflushed {
     /// Whether the buffer has only appends, and no other condition fixes their offsets.
     pub(crate) fn may_move(&self, is_delegated: bool) -> bool {
-        let is_shared = self.pieces.tail.is_shared && !self.is_late && !self.staged.has_records();
+        let is_shared = self.pieces.tail.is_shared && !self.is_late && !self.staged().has_records();
         self.pieces.appended_at().is_some()
             && !self.is_in_doubt()
-            && !self.deferral.is_held_back()
+            && !self.closes().is_held_back()
             && (is_shared || self.condition(is_delegated).is_none())
     }
 

@@ -70,7 +70,7 @@ impl Unflushed {
     pub(crate) fn sealed(&self) -> Sealed {
         Sealed {
             last: self.batches.last(),
-            closes: self.deferral.early_closes,
+            closes: self.closes().returned,
         }
     }
 
@@ -131,7 +131,7 @@ impl Unflushed {
 
     /// Whether the data needs a commit that has not been sent yet, unless a flush is running.
     pub(crate) fn needs_commit(&self) -> bool {
-        !self.is_empty() && !self.is_in_doubt() && self.deferral.queued().is_none()
+        !self.is_empty() && !self.is_in_doubt() && self.closes().queued().is_none()
     }
 
     /// The commit in doubt has timed out.
@@ -162,7 +162,9 @@ impl Unflushed {
     ) {
         for (batch, pieces) in batches {
             let is_beside = self.pieces.commit_over(*batch, pieces, has_records);
-            self.staged.committed_beside |= is_beside && has_records;
+            if is_beside && has_records {
+                self.deferred_mut().staged.committed_beside = true;
+            }
             self.batches.committed(*batch, pieces);
         }
         self.pieces.tail.answered();
@@ -177,7 +179,9 @@ impl Unflushed {
     /// All of `sealed` is committed, which may have taken several commits.
     pub(crate) fn stored(&mut self, sealed: Sealed) {
         self.pieces.passed(sealed.last);
-        self.deferral.stored_closes = self.deferral.stored_closes.max(sealed.closes);
+        if let Some(deferred) = &mut self.deferred {
+            deferred.closes.committed = deferred.closes.committed.max(sealed.closes);
+        }
     }
 }
 

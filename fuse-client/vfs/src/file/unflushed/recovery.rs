@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{LastWrite, Unflushed};
+use super::{Fate, LastWrite, Phase, Unflushed};
 use crate::file::base::Base;
 use crate::file::buffer::pieces::Pieces;
 use crate::file::buffer::shared::SharedBuffer;
@@ -43,13 +43,13 @@ impl Unflushed {
             updater: self.updater,
             is_late: self.is_late,
             has_seen_close: self.last_write.has_seen_close,
-            is_tentative: self.last_write.is_tentative,
-            is_fenced: self.last_write.is_fenced,
+            is_tentative: self.is_tentative(),
+            is_fenced: self.last_write.fate == Fate::Fenced,
             truncating_to: self.truncating_to,
-            is_staged: self.staged.has_records(),
-            is_all_staged: self.staged.is_complete,
-            is_held_back: self.deferral.is_held_back(),
-            is_queued: self.deferral.is_all_queued,
+            is_staged: self.staged().has_records(),
+            is_all_staged: self.staged().is_complete,
+            is_held_back: self.closes().is_held_back(),
+            is_queued: self.closes().phase == Phase::Queued,
             ..Facts::default()
         });
     }
@@ -68,14 +68,24 @@ impl Unflushed {
         self.attributes = facts.attributes;
         (self.writer, self.updater, self.is_late) = (facts.writer, facts.updater, facts.is_late);
         self.last_write = LastWrite {
-            is_tentative: false,
+            fate: if facts.is_fenced {
+                Fate::Fenced
+            } else {
+                Fate::Buffered
+            },
             has_seen_close: facts.has_seen_close,
-            is_fenced: facts.is_fenced,
         };
-        self.staged.committed_beside |= self.pieces.hides_staged();
-        self.deferral.early_closes += u64::from(facts.is_held_back);
-        self.deferral.is_closed = facts.is_held_back && facts.has_seen_close;
-        self.deferral.is_acknowledged = facts.is_held_back || facts.is_staged;
+        let hides_staged = self.pieces.hides_staged();
+        let deferred = self.deferred_mut();
+        deferred.staged.committed_beside |= hides_staged;
+        deferred.closes.returned += u64::from(facts.is_held_back);
+        let is_closed = facts.is_held_back && facts.has_seen_close;
+        deferred.closes.phase = if is_closed {
+            Phase::Closed
+        } else {
+            Phase::Written
+        };
+        deferred.closes.is_acknowledged = facts.is_held_back || facts.is_staged;
     }
 
     /// The inherited data may commit, and belongs to this worker's session from now on.

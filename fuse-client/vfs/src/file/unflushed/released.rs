@@ -4,7 +4,7 @@
 
 use std::mem::swap;
 
-use super::Unflushed;
+use super::{Deferred, Unflushed};
 use crate::file::inode::InodeState;
 
 impl Unflushed {
@@ -19,13 +19,11 @@ impl Unflushed {
         swap(&mut self.is_late, &mut view.is_late);
         swap(&mut self.health.trouble, &mut view.trouble);
         swap(&mut self.health.retry, &mut view.retry);
-        swap(&mut self.staged.records, &mut view.records);
-        swap(
-            &mut self.staged.committed_beside,
-            &mut view.committed_beside,
-        );
-        swap(&mut self.staged.at, &mut view.staged_at);
-        swap(&mut self.deferral.early_closes, &mut view.early_closes);
-        swap(&mut self.deferral.stored_closes, &mut view.stored_closes);
+        let Deferred { staged, closes } = self.deferred_mut();
+        swap(&mut staged.records, &mut view.records);
+        swap(&mut staged.committed_beside, &mut view.committed_beside);
+        swap(&mut staged.at, &mut view.staged_at);
+        swap(&mut closes.returned, &mut view.early_closes);
+        swap(&mut closes.committed, &mut view.stored_closes);
     }
 }

@@ -40,28 +40,29 @@ impl Staged {
     pub(crate) fn at(&self) -> Option<Instant> {
         self.at
     }
-
-    /// The caller removes them, because the data is lost.
-    pub(crate) fn take_records(&mut self) -> VecDeque<Arc<StagedRecord>> {
-        std::mem::take(&mut self.records)
-    }
 }
 
 impl Unflushed {
+    /// The caller removes them, because the data is lost or committed.
+    pub(crate) fn take_records(&mut self) -> VecDeque<Arc<StagedRecord>> {
+        let deferred = self.deferred.as_mut();
+        deferred.map_or_else(VecDeque::new, |it| std::mem::take(&mut it.staged.records))
+    }
+
     /// Whether the next mount would miss something that was written, or commit an older record over it.
     pub(crate) fn is_unsafe(&self) -> bool {
         self.pieces.has_unsafe()
             || self.attributes.is_some()
-            || self.staged.committed_beside && self.staged.has_records()
+            || self.staged().committed_beside && self.staged().has_records()
     }
 
     /// Whether further records would make the data safe. No record may be being written.
     pub(crate) fn prepare_to_stage(&mut self) -> bool {
-        if !self.staged.has_records() {
-            self.staged.committed_beside = false;
+        if !self.staged().has_records() {
+            self.deferred_mut().staged.committed_beside = false;
             self.pieces.staged_are_gone();
         }
-        !self.staged.committed_beside
+        !self.staged().committed_beside
     }
 
     /// Frees the memory of what is in records.
@@ -74,10 +75,10 @@ impl Unflushed {
     pub(crate) fn loose_records(&mut self) -> Vec<Arc<StagedRecord>> {
         if self.is_empty() {
             self.pieces.clear();
-            return self.staged.take_records().into();
+            return self.take_records().into();
         }
         // Pieces, uploads and the list of hidden ones hold references of their own.
-        let records = &mut self.staged.records;
+        let records = &mut self.deferred_mut().staged.records;
         let is_loose = |record: &mut Arc<StagedRecord>| Arc::strong_count(record) == 1;
         std::iter::from_fn(|| records.pop_front_if(is_loose)).collect()
     }
@@ -85,7 +86,8 @@ impl Unflushed {
     /// These records of an earlier mount are all of the file's uncommitted data.
     pub(crate) fn resume_staged(&mut self, records: &[(Header, Arc<StagedRecord>)], now: Instant) {
         self.pieces.clear();
-        self.staged.records = records.iter().map(|(_, record)| record.clone()).collect();
+        self.deferred_mut().staged.records =
+            records.iter().map(|(_, record)| record.clone()).collect();
         for (header, record) in records {
             let mut offset = 0;
             for &(place, length) in &header.ranges {
@@ -97,7 +99,7 @@ impl Unflushed {
         let mut times = records.iter().map(|(header, _)| header.mtime);
         self.mtime = times.rfind(|mtime| *mtime != 0);
         self.since = (!self.is_empty()).then_some(now);
-        self.deferral.acknowledge_sync();
+        self.deferred_mut().closes.acknowledge_sync();
         // What hides earlier records is in later ones.
         self.pieces.take_hidden();
     }
@@ -165,14 +167,14 @@ impl Pass {
         if self.overwrites != data.pieces.overwrites() {
             data.pieces.hide(hidden);
         }
-        data.staged.at = Some(now);
-        data.staged.is_complete = !data.is_unsafe();
+        data.deferred_mut().staged.at = Some(now);
+        data.deferred_mut().staged.is_complete = !data.is_unsafe();
         Step::Done
     }
 
     /// The record of the last step is on the disk.
     pub(crate) fn written(&self, data: &mut Unflushed, record: Arc<StagedRecord>) {
-        data.staged.records.push_back(record);
+        data.deferred_mut().staged.records.push_back(record);
     }
 
     /// The record of the last step could not be written, or is of no use.

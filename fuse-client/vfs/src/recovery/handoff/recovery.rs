@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::future::try_join_all;
 use heliofs_proto::ids::{Ino, MountId};
@@ -158,6 +159,8 @@ impl Crashed {
     fn plan_recovery(&mut self) {
         self.replay.lose_data(std::mem::take(&mut self.lost));
         let backlog = std::mem::take(&mut self.replay.backlog);
+        let inherits = &self.coherence.inherits_operations;
+        inherits.store(!backlog.operations.is_empty(), Ordering::Relaxed);
         let snapshot = &mut self.replay.snapshot;
         for operation in &backlog.operations {
             if let Some(Op::Create(create)) = &operation.change.op
@@ -243,7 +246,9 @@ impl Recovery {
     ///
     /// Errors: the cluster does not respond, or the session has ended. The next worker continues.
     pub async fn finish(self, fs: &Fs, staged: Vec<PathBuf>) -> Result<(), ClientError> {
-        fs.data.outbox.send_inherited().await?;
+        if let Some(deferral) = &fs.outbox.deferral {
+            deferral.queue.drain_inherited().await?;
+        }
         fs.resume(staged).await?;
         for ino in self.kept_open {
             self.session.release(Ino(ino));

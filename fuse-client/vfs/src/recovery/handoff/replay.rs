@@ -6,7 +6,7 @@ use heliofs_proto::v1;
 use meta_client::SessionState;
 
 use super::Snapshot;
-use crate::deferral::queue::Queued;
+use crate::deferral::Queued;
 use crate::file::buffer::fence::Fence;
 use crate::file::buffer::shared::commits::Commit;
 use crate::file::buffer::shared::index::Found;

@@ -9,18 +9,14 @@ use heliofs_proto::ids::MountId;
 use heliofs_proto::v1;
 use prost::Message;
 
-use crate::deferral::queue::Queued;
 use crate::recovery::log::{Entry, Record, RecoveryLog};
-
-#[cfg(test)]
-mod tests;
 
 /// An acknowledged operation without an outcome.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Operation {
     #[prost(message, required, tag = "1")]
     pub(crate) change: v1::Change,
-    /// See [`Queued::inos`].
+    /// The inodes that it concerns, besides the directories that it names.
     #[prost(uint64, repeated, tag = "2")]
     pub(crate) inos: Vec<u64>,
     #[prost(bool, tag = "3")]
@@ -106,14 +102,10 @@ impl QueueLog {
     }
 
     /// Writes an operation that is not live yet, and returns its position.
-    pub(crate) fn write(&mut self, queued: &Queued, moves_directory: bool) -> u64 {
+    pub(crate) fn write(&mut self, operation: impl FnOnce() -> Operation) -> u64 {
         let (log, position) = (self.published.log(), self.bounds.end);
         if log.is_kept() {
-            let operation = Operation {
-                change: queued.change.clone(),
-                inos: queued.inos.clone(),
-                moves_directory,
-            };
+            let operation = operation();
             let logged = Logged {
                 position,
                 operation,

@@ -149,7 +149,7 @@ impl Model {
                 self.committed[piece.offset as usize..piece.end() as usize].copy_from_slice(bytes);
             }
             drop(frames);
-            let (batches, has_records) = ([(number, pieces)], self.data.staged.has_records());
+            let (batches, has_records) = ([(number, pieces)], self.data.staged().has_records());
             self.data
                 .committed(&batches, End::default(), Stamp::default(), has_records);
             self.remove_loose_records();

@@ -52,6 +52,13 @@ impl Session {
             .is_some_and(|mut state| state.read_leases.is_missing(parent.0, name))
     }
 
+    /// Whether [`Session::is_missing`] can deny names that nobody has asked for yet.
+    #[doc(hidden)]
+    pub fn knows_all_names(&self, Ino(ino): Ino) -> bool {
+        self.under_lease()
+            .is_some_and(|mut state| state.read_leases.knows_all_names(ino))
+    }
+
     /// How long a kernel that is about to be told that `name` does not exist may cache that. It is
     /// zero unless the name is missed in a tight loop. A recall of the lease waits for that time.
     pub fn lend_missing(&self, parent: Ino, name: &[u8]) -> Duration {

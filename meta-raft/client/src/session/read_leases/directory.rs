@@ -1,6 +1,7 @@
 //! The names of a leased directory, as far as the leader has told them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -37,7 +38,10 @@ pub(super) struct Directory {
     entries: Vec<Entry>,
     /// Indexes into `entries`.
     names: HashMap<Bytes, usize>,
-    is_complete: bool,
+    /// Hashes of the names that this session's commands have named since the listing began. A
+    /// collision only costs a request.
+    edited: HashSet<u64>,
+    pub(super) is_complete: bool,
     next_cookie: Option<u64>,
     entry_bytes: usize,
     missing: HashMap<Bytes, Misses>,
@@ -45,8 +49,30 @@ pub(super) struct Directory {
 }
 
 impl Directory {
+    pub(super) fn empty() -> Self {
+        Self {
+            is_complete: true,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.entry_bytes + self.missing_bytes
+        size_of::<Self>() + self.entry_bytes + self.missing_bytes + self.edited_bytes()
+    }
+
+    fn edited_bytes(&self) -> usize {
+        self.edited.len() * size_of::<u64>()
+    }
+
+    /// The name may exist from now on, and the listing is outdated.
+    pub(super) fn edit(&mut self, name: &[u8]) {
+        if self.edited_bytes() > DIRECTORY_BYTES_MAX {
+            *self = Self::default();
+        }
+        if self.missing.remove(name).is_some() {
+            self.missing_bytes -= ENTRY_BYTES + name.len();
+        }
+        self.edited.insert(self.edited.hasher().hash_one(name));
     }
 
     fn last_cookie(&self) -> u64 {
@@ -55,6 +81,9 @@ impl Directory {
 
     /// Adds a page if it continues what is known.
     pub(super) fn add_page(&mut self, ask: &v1::ReadDir, page: &v1::DirPage) {
+        if ask.after == 0 && !self.edited.is_empty() {
+            *self = Self::default();
+        }
         let last = self.last_cookie();
         if ask.after > last || self.entry_bytes > DIRECTORY_BYTES_MAX {
             return;
@@ -83,7 +112,7 @@ impl Directory {
             cookie: entry.cookie,
             ..v1::DirEntry::default()
         };
-        (self.is_complete || !rest.is_empty()).then(|| v1::DirPage {
+        (self.edited.is_empty() && (self.is_complete || !rest.is_empty())).then(|| v1::DirPage {
             entries: rest.iter().take(entries_max).map(listed).collect(),
             end: self.is_complete && rest.len() <= entries_max,
             dir: None,
@@ -107,7 +136,9 @@ impl Directory {
     pub(super) fn lacks(&self, name: &[u8]) -> bool {
         // Listings leave out the two names that every directory has.
         let is_unlisted = self.is_complete && !matches!(name, b"" | b"." | b"..");
-        self.missing.contains_key(name) || is_unlisted && !self.names.contains_key(name)
+        let is_edited = || self.edited.contains(&self.edited.hasher().hash_one(name));
+        self.missing.contains_key(name)
+            || is_unlisted && !self.names.contains_key(name) && !is_edited()
     }
 
     /// Counts a miss of a name that the directory lacks. Returns whether the name is hot, which

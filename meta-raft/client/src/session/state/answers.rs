@@ -57,9 +57,7 @@ impl State {
             self.try_again(pending);
             return false;
         }
-        if response.read_lease {
-            self.read_leases.granted(&pending.body, &response);
-        }
+        self.update_read_leases(&pending, &response);
         let ok = response.error() == FsError::None;
         let registration = response.registration;
         let mut session_gone = response.error() == FsError::SessionGone;

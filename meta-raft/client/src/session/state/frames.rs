@@ -121,7 +121,7 @@ impl State {
             for create in creates(command) {
                 create.hold = match create.kind() {
                     v1::FileKind::File => pending.keeps_open || self.opens.has(create.ino),
-                    kind => kind == v1::FileKind::Directory,
+                    kind => kind == v1::FileKind::Directory && pending.wish == Wish::Nothing,
                 };
             }
         }

@@ -2,17 +2,53 @@
 
 use std::time::{Duration, Instant};
 
-use heliofs_proto::v1::request::Body;
+use heliofs_proto::v1::{self, command::Op, request::Body};
 use tokio::sync::oneshot;
 
-use super::{Out, Outcome, State, Wish};
+use super::{Out, Outcome, Pending, State, Wish};
 use crate::error::ClientError;
 
 /// A file that stays open under a lease is reported after this time. Operators then see who has
 /// it open, and its writers get no delegation that would only be recalled.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
+impl Pending {
+    fn op(&self) -> Option<&Op> {
+        match &self.body {
+            Body::Command(command) => command.op.as_ref(),
+            _ => None,
+        }
+    }
+}
+
 impl State {
+    /// Lets a command that was just submitted keep the leases of the directories that it changes.
+    pub(in crate::session) fn keep_leases(&mut self, id: u64) {
+        if let Some(pending) = self.pending.get_mut(&id)
+            && let Some(op) = pending.op()
+            && (matches!(op, Op::SetAttr(_)) || !op.entries().is_empty())
+        {
+            self.read_leases.editing(op);
+            pending.wish = Wish::ReadLease;
+        }
+    }
+
+    /// Takes in what the response to `answered` says about leased inodes.
+    pub(super) fn update_read_leases(&mut self, answered: &Pending, response: &v1::Response) {
+        let mut denies_more = answered.wish == Wish::ReadLease
+            && (answered.op()).is_some_and(|op| self.read_leases.edited(op, response));
+        if response.read_lease {
+            self.read_leases.granted(&answered.body, response);
+            denies_more |= !matches!(answered.body, Body::Open(_) | Body::GetExtents(_));
+        }
+        if denies_more {
+            // These may take effect at any moment, and the leader will not recall the lease then.
+            for op in self.pending.values().filter_map(Pending::op) {
+                self.read_leases.editing(op);
+            }
+        }
+    }
+
     /// As [`State::submit`] for a read.
     pub(in crate::session) fn submit_read(
         &mut self,

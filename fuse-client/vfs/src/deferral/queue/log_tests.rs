@@ -3,14 +3,15 @@
 use std::fs::File;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::ids::MountId;
 use heliofs_proto::v1::change::Op;
 
+use super::rejection::{Rejected, reject};
 use super::*;
-use crate::deferral::queue::Queue;
-use crate::deferral::queue::rejection::{Rejected, reject};
 use crate::errno::Errno;
 use crate::recovery::handoff::Replay;
 use crate::recovery::ledger::Ledger;
+use crate::recovery::log::RecoveryLog;
 
 fn logged(mut queue: Queue) -> (Queue, File) {
     let (log, file) = RecoveryLog::create().unwrap();

@@ -1,0 +1,20 @@
+//! The directory entries that a command names. A client and the leader must agree on them.
+
+use bytes::Bytes;
+
+use crate::v1::command::Op;
+
+impl Op {
+    /// The entries that a namespace operation adds, removes or replaces, as directory and name.
+    /// That of a rename's source comes first. Other commands name none.
+    #[doc(hidden)]
+    pub fn entries(&self) -> Vec<(u64, &Bytes)> {
+        match self {
+            Self::Create(op) => vec![(op.parent, &op.name)],
+            Self::Link(op) => vec![(op.parent, &op.name)],
+            Self::Unlink(op) => vec![(op.parent, &op.name)],
+            Self::Rename(op) => vec![(op.parent, &op.name), (op.new_parent, &op.new_name)],
+            _ => Vec::new(),
+        }
+    }
+}
