@@ -15,8 +15,8 @@ use tonic::Status;
 use crate::confined::Confined;
 use crate::hub::VolumeSessions;
 use crate::outbox::{Frames, Outbox, Outgoing, outbox};
-use crate::soft::ClientFacts;
 use crate::stream::SessionStream;
+use crate::volume_state::ClientFacts;
 use crate::{Caller, Leader, ProposeError, status};
 
 /// What a client sends; an error: the stream broke.
@@ -365,7 +365,9 @@ impl Leader {
                 && !hello.directories.is_empty()
                 && soft.comes_late(session, hello.last_term + 1 < welcome.term, lease, now);
             welcome.late = late;
-            welcome.passed_over = welcome.passed_over.max(soft.recalls.passed_over(session));
+            welcome.passed_over = welcome
+                .passed_over
+                .max(soft.delegations.recalls.passed_over(session));
             outbox.send(Outgoing::Welcome(Box::new(welcome)));
             if !soft.attach(session, stream, outbox.clone(), facts, now) {
                 return Ok(None);

@@ -1,389 +1,315 @@
-//! Finds the delegations in a tree, so that work on the tree waits for no other.
+//! Write delegations: who is granted one, and how other sessions get past it. The records say who has one.
+//!
+//! [`Delegations`] is the state in the leader's memory. [`Granting`] decides on grants with it, and
+//! [`Recalling`] takes them back. `earlier` adds the leases of release 20d24e1, and `trees` finds the
+//! delegations below a directory.
 
-pub(crate) mod entries;
+mod earlier;
+pub mod recalls;
+pub(crate) mod trees;
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{Ino, VolumeId};
-use heliofs_proto::v1::{self, FileKind};
-use meta_core::claims::{self, Claim, Kind};
-use meta_core::query::{self, QueryError};
-use meta_core::records::{CookieRecord, Record};
-use meta_core::{Corruption, View, keys};
-use tokio::sync::oneshot::error::TryRecvError;
+use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS, Position};
+use heliofs_proto::v1::{self, FileKind, Grant, change::Op as Change, command::Op};
 
-use crate::hub::VolumeSessions;
-use crate::recalls::Returned;
+use self::recalls::{Recalls, Returned, at_once};
+use crate::chores::Views;
+use crate::claims::Claims;
+use crate::flushes::FlushCalls;
+use crate::grace::Grace;
+use crate::grants::requests::{Request, Requests, send};
+use crate::interest::Interest;
+use crate::opens::Opens;
+use crate::sessions::{Session, Sessions};
 
-/// Entries of the index that are read before others get the thread.
-const PAGE: usize = 256;
+/// A directory is granted only if no other session has used it for this long, or it would be recalled at once.
+pub(crate) const ALONE_FOR: Duration = Duration::from_secs(5);
 
-/// This many entries of a directory are read at once, which takes a few milliseconds.
-const NEWEST_MAX: usize = 4096;
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Delegations {
+    pub(crate) recalls: Recalls,
+    /// The volume's feature version records holders. Until then nothing is granted.
+    pub(crate) is_supported: bool,
+    /// No directory is granted, because the volume is about to move.
+    is_stopped: bool,
+    /// Nothing is granted, because the metadata disks are nearly full and deferred operations must not fail.
+    is_full: bool,
+    /// By session and directory, when it was last granted on request.
+    directory_grants: HashMap<(u64, u64), Instant>,
+}
 
-/// A tree with more entries is not walked, since that would take more than a few milliseconds.
-const WALK_ENTRIES_MAX: usize = 2048;
+impl Delegations {
+    pub(crate) fn directory_granted(&mut self, session: u64, ino: u64, now: Instant) {
+        self.directory_grants.insert((session, ino), now);
+    }
 
-/// How often a wait looks for sessions whose lease has ended.
-const LOOK: Duration = Duration::from_millis(100);
+    pub(crate) fn resume(&mut self) {
+        self.is_stopped = false;
+    }
 
-/// Turns a verdict into `None`.
-pub(crate) fn found<T>(result: Result<T, QueryError>) -> Result<Option<T>, Corruption> {
-    match result {
-        Ok(found) => Ok(Some(found)),
-        Err(QueryError::Refused(_)) => Ok(None),
-        Err(QueryError::Corrupt(corruption)) => Err(corruption),
+    pub(crate) fn prune(&mut self, now: Instant) {
+        self.directory_grants.retain(|_, at| now < *at + ALONE_FOR);
     }
 }
 
-/// The inodes in these trees whose records name a holder, or `None` if the trees are too large.
-pub(crate) fn walk(
-    view: &impl View,
-    volume: VolumeId,
-    tops: &[u64],
-) -> Result<Option<Vec<u64>>, Corruption> {
-    let (mut directories, mut held, mut left) = (tops.to_vec(), Vec::new(), WALK_ENTRIES_MAX);
-    while let Some(ino) = directories.pop() {
-        let page = query::read_dir(view, volume, Ino(ino), 0, left as u32, true);
-        let Some(page) = found(page)? else { continue };
-        left -= page.entries.len();
-        if !page.end || left == 0 {
-            return Ok(None);
-        }
-        held.extend(page.dir.filter(|dir| dir.held).map(|dir| dir.ino));
-        for attr in page.entries.iter().filter_map(|entry| entry.attr) {
-            if attr.kind() == FileKind::Directory {
-                directories.push(attr.ino);
-            } else if attr.held {
-                held.push(attr.ino);
+/// Decides who is granted a delegation.
+pub(crate) struct Granting<'a> {
+    pub(crate) state: &'a Delegations,
+    /// The records name holders that count here. Those of a mirror are the source's.
+    pub(crate) has_holders: bool,
+    pub(crate) sessions: &'a Sessions,
+    pub(crate) flushes: &'a FlushCalls,
+    pub(crate) claims: &'a Claims,
+    pub(crate) grace: &'a Grace,
+    pub(crate) interest: &'a Interest,
+    pub(crate) opens: &'a Opens,
+    pub(crate) views: &'a Views,
+}
+
+impl Granting<'_> {
+    /// Whether the session is granted this kind of inode now.
+    fn delegates(&self, session: u64, kind: FileKind) -> bool {
+        let Some(known) = self.sessions.get(session).filter(|it| !it.ending) else {
+            return false;
+        };
+        let is_wanted = |all| self.state.recalls.is_wanted_against(session, all);
+        let takes = match kind {
+            FileKind::Directory => {
+                known.facts.takes_directories
+                    && !self.state.is_stopped
+                    && !is_wanted(ALL_DIRECTORIES)
             }
-        }
-    }
-    Ok(Some(held))
-}
-
-/// A page of the index that ends with a whole session. Unflushed data moves from the delegation of
-/// a directory to that of its file, so two views of one session could miss both.
-fn whole_sessions(
-    view: &impl View,
-    volume: VolumeId,
-    only: Option<u64>,
-    after: Option<Claim>,
-) -> Result<VecDeque<Claim>, Corruption> {
-    let mut page = claims::list(view, volume, Kind::Delegation, only, after, PAGE)?;
-    let mut read = page.len();
-    while read == PAGE {
-        let last = page.last().copied();
-        let session = last.map(|it| it.session);
-        let more = claims::list(view, volume, Kind::Delegation, session, last, PAGE)?;
-        read = more.len();
-        page.extend(more);
-    }
-    Ok(page.into())
-}
-
-/// Tells which inodes are in some trees, and reads each ancestor once.
-pub(crate) struct Trees {
-    volume: VolumeId,
-    is_inside: HashMap<u64, bool>,
-    /// The sorted inodes of the newest entries, by directory.
-    newest: HashMap<u64, Vec<u64>>,
-    entries_read: usize,
-    /// The files that are outside if an older entry of their parent names them, with that parent.
-    doubtful: HashMap<u64, u64>,
-}
-
-impl Trees {
-    pub(crate) fn new(volume: VolumeId, tops: &[u64]) -> Self {
-        let is_inside = tops.iter().map(|top| (*top, true)).collect();
-        Self {
-            volume,
-            is_inside,
-            newest: HashMap::new(),
-            entries_read: 0,
-            doubtful: HashMap::new(),
-        }
+            _ => known.facts.takes_leases,
+        };
+        let is_paused = known.facts.takes_leases && self.views.is_paused();
+        let is_stopped =
+            self.flushes.stops_grants() || is_paused || self.claims.is_flushed(session);
+        takes && self.has_holders && !self.state.is_full && !is_stopped && !is_wanted(ALL_HOLDS)
     }
 
-    /// The attributes of `ino` if it may be inside. A file records only one of its directories, so
-    /// that is so for every file with several names, and for one that is not found there.
-    pub(crate) fn find(
-        &mut self,
-        view: &impl View,
+    pub(crate) fn may_hold_file(&self, session: u64, ino: u64) -> bool {
+        self.delegates(session, FileKind::File)
+            && self.opens.is_alone(session, ino)
+            && !self.state.recalls.is_wanted_against(session, ino)
+    }
+
+    /// The session may have been `busy` for some time, and whoever has not used the directory in that
+    /// time has probably finished. If the session has to ask again soon, that guess was wrong, and
+    /// repeating it would pass the directory back and forth.
+    pub(crate) fn may_hold_directory(
+        &self,
+        session: u64,
         ino: u64,
-    ) -> Result<Option<v1::Attr>, Corruption> {
-        let volume = self.volume;
-        let attr_of = |ino| found(query::get_attr(view, volume, Ino(ino)));
-        let Some(attr) = attr_of(ino)?.filter(|attr| attr.nlink > 0) else {
-            return Ok(None);
-        };
-        let has_links = attr.kind() != FileKind::Directory && attr.nlink > 1;
-        if has_links || self.is_inside.get(&ino) == Some(&true) {
-            return Ok(Some(attr));
-        }
-        let (mut at, mut path) = (attr.parent, HashSet::new());
-        let is_inside = loop {
-            if let Some(known) = self.is_inside.get(&at) {
-                break *known;
-            }
-            if at == Ino::ROOT.0 || !path.insert(at) {
-                break false;
-            }
-            match attr_of(at)? {
-                Some(directory) => at = directory.parent,
-                None => break true,
-            }
-        };
-        self.is_inside
-            .extend(path.into_iter().map(|it| (it, is_inside)));
-        let is_outside = !is_inside && self.is_in_parent(view, &attr)?;
-        Ok((!is_outside).then_some(attr))
+        busy: Option<Duration>,
+    ) -> bool {
+        let busy = busy.filter(|_| !self.state.directory_grants.contains_key(&(session, ino)));
+        let alone_for = busy.map_or(ALONE_FOR, |it| it.min(ALONE_FOR));
+        self.delegates(session, FileKind::Directory)
+            && !self.interest.is_asked_about(ino, session, alone_for)
+            && !self.state.recalls.is_wanted_against(session, ino)
     }
 
-    /// Whether the recorded parent certainly contains the inode. A file that had several names
-    /// keeps its parent when its name there is removed.
-    fn is_in_parent(&mut self, view: &impl View, attr: &v1::Attr) -> Result<bool, Corruption> {
-        if attr.kind() == FileKind::Directory {
-            return Ok(true);
-        }
-        let inos = match self.newest.entry(attr.parent) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => {
-                let (from, to) = keys::number_range(self.volume, keys::Tag::Cookie, attr.parent);
-                let mut inos = Vec::new();
-                for (key, value) in view.scan_back(&from, &to, NEWEST_MAX)? {
-                    inos.push(CookieRecord::decode(&key, &value)?.ino.0);
-                }
-                inos.sort_unstable();
-                self.entries_read += inos.len();
-                unknown.insert(inos)
-            }
-        };
-        let is_found = inos.binary_search(&attr.ino).is_ok();
-        if !is_found && inos.len() == NEWEST_MAX {
-            self.doubtful.insert(attr.ino, attr.parent);
-        }
-        Ok(is_found)
-    }
-}
-
-/// Whose delegations are wanted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Whose {
-    Only(u64),
-    AllBut(u64),
-}
-
-/// A delegation whose return has not been logged.
-pub(crate) struct Delegation {
-    pub session: u64,
-    pub ino: u64,
-    pub is_directory: bool,
-    /// It has not been revoked.
-    pub stands: bool,
-}
-
-impl VolumeSessions {
-    /// The indexed sessions that may have an unrevoked delegation in the tree at `top`, and perhaps
-    /// others. A small tree is walked, so that delegations elsewhere cost nothing.
-    pub(crate) async fn holders_below(&self, top: u64) -> Result<HashSet<u64>, Corruption> {
-        let walked = self.records.snapshot_view(|view| {
-            let Some(inos) = walk(view, self.id, &[top])? else {
-                return Ok(None);
-            };
-            let mut holders = HashSet::new();
-            for ino in inos.into_iter().chain([top]) {
-                let holds = query::holds(view, self.id, Ino(ino))?;
-                holders.extend(holds.iter().flatten().map(|it| it.session));
-            }
-            Ok::<_, Corruption>(Some(holders))
-        })?;
-        if let Some(holders) = walked {
-            return Ok(holders);
-        }
-        let held = self.delegations(Whose::AllBut(0), &[top], |_| true).await?;
-        Ok(held.iter().map(|it| it.session).collect())
+    /// Whether the holder of a file's directory may use the file without asking. A session that has
+    /// not resumed may have any file open.
+    pub(crate) fn may_cover(&self, session: u64, ino: u64, now: Instant) -> bool {
+        self.grace.is_over(now) && self.opens.is_alone(session, ino)
     }
 
-    /// The sessions that may write a file in the tree at `top`, and perhaps others.
-    pub(crate) async fn writers_below(&self, top: u64) -> Result<HashSet<u64>, Corruption> {
-        let written: Vec<(u64, u64)> = self.soft().writers.all().collect();
-        let (mut trees, mut writers) = (Trees::new(self.id, &[top]), HashSet::new());
-        for (ino, session) in written {
-            if !writers.contains(&session) {
-                let found = self.records.snapshot_view(|view| trees.find(view, ino))?;
-                writers.extend(found.map(|_| session));
-                tokio::task::yield_now().await;
-            }
-        }
-        Ok(writers)
+    /// Whether the session can have a delegation for data that it has already acknowledged.
+    pub(crate) fn may_reclaim(&self, session: u64) -> bool {
+        let takes = |it: &Session| it.facts.takes_leases || it.flushes_files && it.may_hold();
+        self.has_holders
+            && self
+                .sessions
+                .get(session)
+                .is_some_and(|it| takes(it) && !it.ending)
     }
 
-    /// The indexed delegations that matter in the trees at `tops`. For a file, that of its
-    /// directory counts too.
-    pub(crate) async fn delegations(
-        &self,
-        whose: Whose,
-        tops: &[u64],
-        matters: fn(&Delegation) -> bool,
-    ) -> Result<Vec<Delegation>, Corruption> {
-        let only = match whose {
-            Whose::Only(session) => Some(session),
-            Whose::AllBut(_) => None,
-        };
-        let (mut trees, mut all) = (Trees::new(self.id, tops), Vec::new());
-        let mut covering = Vec::new();
-        for &top in tops {
-            let attr = self
-                .records
-                .snapshot_view(|view| found(query::get_attr(view, self.id, Ino(top))))?;
-            covering.extend(
-                attr.filter(|it| it.kind() != FileKind::Directory)
-                    .map(|it| it.parent),
-            );
-        }
-        let are_files = covering.len() == tops.len();
-        let (mut page, mut after, mut is_last) = (VecDeque::new(), None, false);
-        loop {
-            self.records.snapshot_view(|view| {
-                if page.is_empty() {
-                    page = whole_sessions(view, self.id, only, after)?;
-                    (after, is_last) = (page.back().copied(), only.is_some() || page.len() < PAGE);
-                    page.retain(|it| whose != Whose::AllBut(it.session));
-                }
-                let pause_at = trees.entries_read + NEWEST_MAX;
-                for claim in std::iter::from_fn(|| page.pop_front()).take(PAGE) {
-                    let kind = if covering.contains(&claim.ino) {
-                        Some(FileKind::Directory)
-                    } else if are_files && !tops.contains(&claim.ino) {
-                        None
-                    } else {
-                        trees.find(view, claim.ino)?.map(|attr| attr.kind())
-                    };
-                    if let Some(kind) = kind {
-                        all.push(Delegation {
-                            session: claim.session,
-                            ino: claim.ino,
-                            is_directory: kind == FileKind::Directory,
-                            stands: query::holds(view, self.id, Ino(claim.ino))?[0].is_some(),
-                        });
-                    }
-                    if trees.entries_read >= pause_at {
-                        break;
+    pub(crate) fn screen(&self, command: &mut v1::Command) {
+        let session = command.session;
+        let screen =
+            |create: &mut v1::Create| create.hold &= self.delegates(session, create.kind());
+        match &mut command.op {
+            Some(Op::Create(create)) => screen(create),
+            Some(Op::Batch(batch)) => {
+                for change in &mut batch.changes {
+                    if let Some(Change::Create(create)) = &mut change.op {
+                        screen(create);
                     }
                 }
-                Ok::<_, Corruption>(())
-            })?;
-            if is_last && page.is_empty() {
-                all.retain(matters);
-                return self.without_outsiders(all, &trees, matters).await;
             }
-            tokio::task::yield_now().await;
+            _ => {}
         }
     }
 
-    /// Drops the doubtful files of silent sessions that an older entry shows to be outside. For a
-    /// session that responds, a needless recall costs less than the search.
-    async fn without_outsiders(
-        &self,
-        all: Vec<Delegation>,
-        trees: &Trees,
-        matters: fn(&Delegation) -> bool,
-    ) -> Result<Vec<Delegation>, Corruption> {
-        let (mut kept, now) = (Vec::new(), Instant::now());
-        let mut by_parent: BTreeMap<u64, Vec<Delegation>> = BTreeMap::new();
-        for held in all {
-            if let Some(parent) = trees.doubtful.get(&held.ino)
-                && self.soft().has_lapsed(held.session, self.lease, now)
-            {
-                by_parent.entry(*parent).or_default().push(held);
-            } else {
-                kept.push(held);
-            }
-        }
-        self.bookmarks.make_room();
-        for (parent, mut files) in by_parent {
-            loop {
-                let more = self.records.snapshot_view(|view| {
-                    // The search must not outlast the revocation that it saves waiting for.
-                    while let Some(mut file) = files.pop() {
-                        file.stands = query::holds(view, self.id, Ino(file.ino))?[0].is_some();
-                        if matters(&file) {
-                            files.push(file);
-                            break;
-                        }
-                    }
-                    self.bookmarks.search(view, self.id, parent, &mut files)
-                })?;
-                tokio::task::yield_now().await;
-                if !more {
-                    break;
-                }
-            }
-            kept.append(&mut files);
-        }
-        Ok(kept)
+    pub(crate) fn has_other_holders(&self, by: u64) -> bool {
+        self.has_holders && self.sessions.other_holders(by).next().is_some()
+            || !self.state.recalls.earlier.is_empty()
     }
 
-    /// Waits for the sessions that were asked to return all directories, but not for a silent one
-    /// that has none in the tree at `top`. It hears the recall before it can defer anything again.
-    pub(crate) async fn directories_returned(
-        &self,
-        mut waits: Vec<(u64, Returned)>,
-        top: u64,
-    ) -> Result<(), Corruption> {
-        let mut bystanders = Bystanders::new(top, |it| it.is_directory && it.stands);
-        loop {
-            waits.retain_mut(|(_, returned)| returned.try_recv() == Err(TryRecvError::Empty));
-            bystanders.remove_from(self, &mut waits).await?;
-            let Some((_, returned)) = waits.last_mut() else {
-                return Ok(());
-            };
-            if tokio::time::timeout(LOOK, returned).await.is_ok() {
-                waits.pop();
-            }
-        }
+    /// The sessions that have acknowledged nothing outside the delegations that the records show.
+    pub(crate) fn fully_delegated(&self) -> HashSet<u64> {
+        let is_delegated = |session: &u64| {
+            self.sessions.get(*session).is_some_and(|it| it.has_declared)
+                && self.claims.is_indexed(*session)
+                // A declaration may have been on its way during the revocation.
+                && self.state.recalls.passed_over(*session) == 0
+        };
+        self.sessions
+            .other_holders(0)
+            .filter(is_delegated)
+            .collect()
     }
 }
 
-/// Decides which silent sessions the work on one tree need not wait for.
-pub(crate) struct Bystanders {
-    top: u64,
-    matters: fn(&Delegation) -> bool,
-    checked: HashSet<u64>,
+/// Recalls and revokes delegations.
+pub(crate) struct Recalling<'a> {
+    pub(crate) state: &'a mut Delegations,
+    /// See [`Granting::has_holders`].
+    pub(crate) has_holders: bool,
+    pub(crate) sessions: &'a Sessions,
+    pub(crate) requests: &'a mut Requests,
+    pub(crate) flushes: &'a mut FlushCalls,
+    pub(crate) claims: &'a Claims,
+    pub(crate) seen: Position,
 }
 
-impl Bystanders {
-    pub(crate) fn new(top: u64, matters: fn(&Delegation) -> bool) -> Self {
-        let checked = HashSet::new();
-        Self {
-            top,
-            matters,
-            checked,
+impl Recalling<'_> {
+    fn knows(&self, session: u64) -> bool {
+        self.sessions.get(session).is_some()
+    }
+
+    /// Asks the holder once, however many wait.
+    fn ask(&mut self, grant: Grant) -> Returned {
+        self.requests
+            .ask(self.sessions, grant.session, grant.into(), 0)
+    }
+
+    /// Recalls all delegations of a session. Nobody waits, so a silent one does not lose them for this.
+    pub(crate) fn ask_for_all(&mut self, session: u64) {
+        let (ino, number) = (ALL_HOLDS, self.flushes.begin(0));
+        drop(self.ask(Grant {
+            ino,
+            session,
+            number,
+        }));
+    }
+
+    pub(crate) fn recall(&mut self, grant: Grant, at: Position) -> Option<Returned> {
+        if self.has_ended(grant, at) {
+            None
+        } else if self.knows(grant.session) && self.state.recalls.meet(grant).is_none() {
+            Some(self.ask(grant))
+        } else {
+            Some(at_once())
         }
     }
 
-    /// Removes the sessions whose lease has ended and that have no delegation that matters.
-    pub(crate) async fn remove_from<T>(
+    /// Whether a delegation that the records name as of `at` has ended, and they show all that was
+    /// acknowledged under it. It recalls nothing.
+    pub(crate) fn has_ended(&mut self, grant: Grant, at: Position) -> bool {
+        if !self.knows(grant.session) {
+            return at >= self.seen;
+        }
+        self.state
+            .recalls
+            .meet(grant)
+            .is_some_and(|since| at.seq >= since)
+    }
+
+    /// Like [`Self::recall`], but the wait also ends when the holder reports the attributes.
+    pub(crate) fn query_attr(&mut self, grant: Grant, at: Position) -> Option<Returned> {
+        if !self.knows(grant.session) || self.state.recalls.meet(grant).is_some() {
+            return self.recall(grant, at);
+        }
+        Some(
+            self.state
+                .recalls
+                .queries
+                .wait(self.requests, self.sessions, grant),
+        )
+    }
+
+    /// The holder responds to [`Self::query_attr`].
+    pub(crate) fn attr_reported(&mut self, session: u64, report: v1::Unflushed) {
+        let queries = &mut self.state.recalls.queries;
+        queries.reported(self.requests, session, report, self.seen);
+    }
+
+    pub(crate) fn recall_all(&mut self, by: u64, all: u64) -> Vec<Returned> {
+        let waits = self.recall_from(by, all, |_| true);
+        waits.into_iter().map(|(_, returned)| returned).collect()
+    }
+
+    /// Recalls `all` from the sessions other than `by`. Of those whose delegations are indexed, it
+    /// asks only the `concerned` ones. Returns whom each wait is for.
+    pub(crate) fn recall_from(
         &mut self,
-        volume: &VolumeSessions,
-        awaited: &mut Vec<(u64, T)>,
-    ) -> Result<(), Corruption> {
-        let mut lapsed: Vec<u64> = awaited.iter().map(|it| it.0).collect();
-        {
-            let (soft, now) = (volume.soft(), Instant::now());
-            lapsed.retain(|it| soft.has_lapsed(*it, volume.lease, now) && self.checked.insert(*it));
+        by: u64,
+        all: u64,
+        concerned: impl Fn(u64) -> bool,
+    ) -> Vec<(u64, Returned)> {
+        let (ino, number) = (all, self.flushes.begin(0));
+        let holders = self.sessions.other_holders(by).filter(|_| self.has_holders);
+        let asked = holders.filter(|it| concerned(*it) || !self.claims.is_indexed(*it));
+        let mut grants = Vec::from_iter(asked.map(|session| Grant {
+            ino,
+            session,
+            number,
+        }));
+        let earlier = self.state.recalls.earlier.values().map(|lease| lease.hold);
+        grants.extend(earlier.filter(|grant| grant.session != by));
+        Vec::from_iter(grants.into_iter().map(|it| (it.session, self.ask(it))))
+    }
+
+    pub(crate) fn return_lease(&mut self, session: u64, lease: v1::WriteLease) {
+        let (ino, number) = (lease.ino, lease.grant);
+        let (grant, recalls) = (
+            Grant {
+                ino,
+                session,
+                number,
+            },
+            &mut self.state.recalls,
+        );
+        let may_hold = self.sessions.get(session).is_some_and(Session::may_hold);
+        recalls.return_earlier(self.requests, session, ino);
+        if [ALL_DIRECTORIES, ALL_HOLDS].contains(&ino) {
+            recalls.answered(self.requests, grant);
+        } else if self.has_holders && (may_hold || recalls.answered(self.requests, grant)) {
+            recalls.give_back(self.requests, grant, self.seen.seq);
         }
-        for session in lapsed {
-            let held = volume
-                .delegations(Whose::Only(session), &[self.top], self.matters)
-                .await?;
-            if held.is_empty() {
-                awaited.retain(|it| it.0 != session);
-            }
+    }
+
+    /// Revokes all delegations of a session. Returns whether it may have had any.
+    pub(crate) fn revoke(&mut self, session: u64) -> bool {
+        self.requests.end_file_flushes(session);
+        self.state.recalls.forget_earlier(self.requests, session);
+        if !(self.has_holders && self.knows(session)) {
+            self.state.recalls.end_session(self.requests, session);
+            return false;
         }
-        Ok(())
+        self.state
+            .recalls
+            .pass_over(self.requests, session, self.seen.seq);
+        let all = Request::Return(ALL_HOLDS, self.flushes.begin(0));
+        send(self.sessions, session, all, 0);
+        true
+    }
+
+    pub(crate) fn end_directories(&mut self) {
+        if !std::mem::replace(&mut self.state.is_stopped, true) {
+            drop(self.recall_all(0, ALL_DIRECTORIES));
+        }
+    }
+
+    pub(crate) fn refuse_directories(&mut self, is_full: bool) {
+        if is_full && !self.state.is_full {
+            drop(self.recall_all(0, ALL_DIRECTORIES));
+        }
+        self.state.is_full = is_full;
     }
 }

@@ -8,7 +8,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 use meta_core::Corruption;
 
-use crate::delegations::Bystanders;
+use crate::delegations::trees::Bystanders;
 use crate::hub::VolumeSessions;
 
 /// How often it is looked whether all have answered.
@@ -77,7 +77,7 @@ pub async fn store_for_copy(
     };
     loop {
         let now = Instant::now();
-        let delegated = volume.soft().fully_delegated();
+        let delegated = volume.soft().granting().fully_delegated();
         let wanted = |session: u64| {
             let is_unrelated = delegated.contains(&session)
                 && holders.as_ref().is_some_and(|it| !it.contains(&session));

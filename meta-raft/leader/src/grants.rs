@@ -11,6 +11,8 @@
 mod barrier;
 mod commands;
 mod debts;
+pub(crate) mod history;
+pub(crate) mod leases;
 mod removals;
 pub(crate) mod requests;
 pub(crate) mod table;
@@ -27,12 +29,13 @@ use heliofs_proto::v1;
 pub(crate) use self::barrier::Barrier;
 pub(crate) use self::debts::Cached;
 use self::debts::Debts;
+use self::history::History;
 use self::removals::Removals;
 use self::requests::Request;
 use crate::interest::{Effects, Interest, Told, What, untracked};
 use crate::opens::Opens;
 use crate::outbox::Outbox;
-use crate::soft::sessions::Sessions;
+use crate::sessions::Sessions;
 
 /// After a change has recalled its leases, an inode gets new ones only when it has been unchanged
 /// for this long. A file or directory that is being written thus delays its writer once.
@@ -81,6 +84,7 @@ pub(crate) struct Grants {
     /// What the reply to a command waits for, by its position.
     commands: HashMap<u64, Barrier>,
     pub(crate) removals: Removals,
+    pub(crate) history: History,
 }
 
 impl Grants {
@@ -93,6 +97,7 @@ impl Grants {
             inodes: HashMap::new(),
             commands: HashMap::new(),
             removals: Removals::default(),
+            history: History::new(),
         }
     }
 
@@ -331,12 +336,6 @@ impl Grants {
             Cached::Lease(ino) => Some(ino),
             Cached::Names(_) | Cached::Permissions(_) => None,
         })
-    }
-
-    pub(crate) fn give_back(&mut self, session: u64, ino: u64) {
-        if let Some(request) = self.debts.request(session, Cached::Lease(ino)) {
-            self.debts.answered(session, request);
-        }
     }
 
     /// The session has ended or resumed. Returns the inodes whose leases it had yet to return.

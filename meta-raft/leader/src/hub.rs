@@ -15,13 +15,13 @@ use tokio::sync::{Notify, watch};
 
 use crate::Records;
 use crate::allowance::Allowances;
-use crate::delegations::entries::Bookmarks;
+use crate::delegations::trees::entries::Bookmarks;
 use crate::grace::Grace;
 use crate::interest::StreamId;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::reads::{self, Answer};
-use crate::soft::confirming::Outdates;
-use crate::soft::{Soft, Telling, Wake};
+use crate::volume_state::confirming::Outdates;
+use crate::volume_state::{Telling, VolumeState, Wake};
 
 /// Inodes per volume of which it is remembered who caches them. Each takes about 200 bytes, and up
 /// to a byte more for each client.
@@ -54,7 +54,7 @@ pub struct VolumeSessions {
     pub id: VolumeId,
     /// Which load of a mirror this is the soft state of; 0: the volume is no mirror.
     load: u64,
-    soft: Mutex<Soft>,
+    soft: Mutex<VolumeState>,
     /// Seq up to which effects are known to `soft`.
     seen: watch::Sender<u64>,
     /// No cache is live that this leader does not know of. Once true, true for the whole term.
@@ -88,7 +88,7 @@ impl VolumeSessions {
     }
 
     /// The soft state. Held for moments only, never over a wait.
-    pub fn soft(&self) -> MutexGuard<'_, Soft> {
+    pub fn soft(&self) -> MutexGuard<'_, VolumeState> {
         self.soft.lock()
     }
 
@@ -344,7 +344,7 @@ impl Hub {
             _ => records.snapshot_view(|view| known_sessions(view, id))?,
         };
         let grace = Grace::new(known.iter().copied(), began, self.shared.timings.timeout);
-        let mut soft = Soft::new(&known, grace, *self.shared.tracked_max.lock());
+        let mut soft = VolumeState::new(&known, grace, *self.shared.tracked_max.lock());
         soft.of_mirror(mirror.is_some());
         // No lock may be granted before it is known whether it needs a claim.
         soft.saw_settings(records.snapshot_view(|view| query::settings(view, id))?);

@@ -36,10 +36,10 @@ impl Leader {
 
     /// Logs the holds that are over; `if_urgent`: only if one of them is in somebody's way. What can't be logged now is kept.
     pub(crate) async fn log_yields(&self, volume: &VolumeSessions, if_urgent: bool) {
-        let ended = volume.soft().recalls.take_unlogged(if_urgent);
+        let ended = volume.soft().delegations.recalls.take_unlogged(if_urgent);
         if !ended.is_empty() && self.records().is_mirror(volume.id) {
             // It is handed over, which may be taken back.
-            return volume.soft().recalls.put_back(&ended);
+            return volume.soft().delegations.recalls.put_back(&ended);
         }
         let logged = ended.chunks(HOLDS_PER_COMMAND_MAX).map(async |holds| {
             let op = Op::Yielded(v1::Yield {
@@ -49,7 +49,7 @@ impl Leader {
             let outcome = self.node.propose(volume.id, op).await.map(|it| it.error());
             if !matches!(outcome, Ok(FsError::None)) {
                 tracing::debug!(?outcome, "returned write delegations are not committed yet");
-                volume.soft().recalls.put_back(holds);
+                volume.soft().delegations.recalls.put_back(holds);
             }
         });
         futures::future::join_all(logged).await;

@@ -1,15 +1,14 @@
-//! What the leader of a metadata cluster keeps and decides for sessions: opens, locks, recalls of holds, and who was told
-//! what. It has no disk, socket or consensus of its own, so that a simulation runs the same code as a node.
+//! What the leader of a metadata cluster keeps and decides for sessions: open files, locks, read leases and write
+//! delegations. It has no disk, socket or consensus of its own, so that a simulation runs the same code as a node.
 //!
-//! - what it is given: [`Records`] to read, a [`Node`] that commits, the [`Caller`] of a stream, and what was applied ([`observer`])
-//! - [`Leader`]: all of it; `attach`: a session begins or comes back; `stream`: its requests; [`outbox`]: what leaves on it
-//! - [`hub`]: all volumes' soft state, while this node leads; [`soft`]: one volume's
-//! - [`locks`], [`opens`], [`recalls`], `grants`, `claims`, `survey`, [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
-//! - `allowance`: how much data each session may commit inline
-//! - [`gather`]: gets in what mounts hold back; `delegations`: finds those in a tree
-//! - [`reads`]: answers from a view, and what they tell; `summary`: the one read that takes long
-//! - [`confined`]: what a token shows that opens one directory
-//! - [`drivers`]: what a leader does without being asked
+//! - Its inputs are the [`Records`], a [`Node`] that commits, the [`Caller`] of a stream, and what was applied ([`observer`]).
+//! - [`Leader`] has all of it. `attach` begins or resumes a session, `stream` handles its requests, and [`outbox`] responds.
+//! - [`hub`] has a [`VolumeState`] for each volume, while this node leads.
+//! - The parts of that state are `sessions`, `delegations`, `flushes`, `grants`, [`interest`], [`locks`], [`opens`],
+//!   `writers`, `claims`, `survey`, [`orphans`], [`grace`] and [`chores`].
+//! - `allowance` limits the data that each session commits inline, and [`gather`] makes mounts flush.
+//! - [`reads`] responds from a view of the records, and `summary` is the one read that takes long.
+//! - [`confined`] applies directory tokens, and [`drivers`] has the background tasks.
 
 mod allowance;
 mod attach;
@@ -21,6 +20,7 @@ pub mod confined;
 pub mod damage;
 mod delegations;
 pub mod drivers;
+mod flushes;
 pub mod gather;
 pub mod grace;
 mod grants;
@@ -35,18 +35,25 @@ pub mod opens;
 pub mod orphans;
 pub mod outbox;
 pub mod reads;
-pub mod recalls;
 mod records;
-pub mod soft;
+mod sessions;
 pub mod status;
 mod stream;
 mod summary;
 mod survey;
+mod volume_state;
 mod writers;
 
 pub use allowance::InlineUsage;
 pub use attach::Inbound;
 pub use caller::{Caller, Rights};
+pub use delegations::recalls;
 pub use leader::Leader;
 pub use node::{Failed, Node, ProposeError, ReadError};
 pub use records::{Pinned, Records};
+pub use volume_state::VolumeState;
+
+/// The former names of [`VolumeState`] and its types.
+pub mod soft {
+    pub use crate::volume_state::{ClientFacts, Makes, Sizes, Telling, VolumeState as Soft, Wake};
+}

@@ -28,13 +28,13 @@ use self::round::{Read, Round, Wishes};
 use crate::allowance::Account;
 use crate::chores::Chore;
 use crate::confined::Confined;
+use crate::delegations::recalls::Returned;
 use crate::hub::VolumeSessions;
 use crate::interest::StreamId;
 use crate::locks::Ticket;
 use crate::outbox::{Outbox, Outgoing};
 use crate::reads::{self, refusal};
-use crate::recalls::Returned;
-use crate::soft::{Makes, Soft, Wake};
+use crate::volume_state::{Makes, VolumeState, Wake};
 use crate::{Caller, Failed, Inbound, Leader, Rights, summary};
 
 /// Requests under way on one stream, by weight (see [`weight`]): four times what a client may have unanswered mutations.
@@ -264,7 +264,7 @@ impl SessionStream {
                 }
                 Body::Unflushed(report) => {
                     if let Some(mut soft) = self.soft() {
-                        soft.attr_reported(self.session, report);
+                        soft.recalling().attr_reported(self.session, report);
                     }
                     self.respond(id, v1::Response::default());
                 }
@@ -385,7 +385,7 @@ impl SessionStream {
 
     /// The soft state, for as long as the session has no later stream: what still comes on this one then was given up, or is said anew
     /// there.
-    fn soft(&self) -> Option<MutexGuard<'_, Soft>> {
+    fn soft(&self) -> Option<MutexGuard<'_, VolumeState>> {
         let soft = self.volume.soft();
         soft.has(self.stream).then_some(soft)
     }

@@ -11,7 +11,7 @@ use meta_core::limits::CORE_LEVEL_CONDITIONS;
 use meta_core::query;
 
 use crate::Leader;
-use crate::soft::Wake;
+use crate::volume_state::Wake;
 
 /// Looks this often, or twenty times per time-out if that is more often.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

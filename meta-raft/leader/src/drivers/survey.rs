@@ -15,7 +15,7 @@ use meta_core::{Corruption, View, keys};
 
 use crate::Leader;
 use crate::hub::{Hub, VolumeSessions};
-use crate::soft::Wake;
+use crate::volume_state::Wake;
 
 /// With a page of orphans each time, this keeps the reaper busy.
 const LOOK_EVERY: Duration = TICK;

@@ -11,7 +11,7 @@ use heliofs_proto::v1;
 use super::barrier::{Barrier, Cause, Span};
 use super::requests::{LEASES, Request, Requests};
 use crate::outbox::Outgoing;
-use crate::soft::sessions::Sessions;
+use crate::sessions::Sessions;
 
 /// What a client or its kernel uses without asking.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

@@ -12,9 +12,9 @@ use tokio::sync::{oneshot, watch};
 
 use self::Request::{Confirm, Flush, FlushFile, Lease, Report, Return};
 use super::Cached;
+use crate::delegations::recalls::Returned;
 use crate::outbox::Outgoing;
-use crate::recalls::Returned;
-use crate::soft::sessions::Sessions;
+use crate::sessions::Sessions;
 
 /// What a session is asked to do. The ranges below depend on the order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

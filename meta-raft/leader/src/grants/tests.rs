@@ -3,7 +3,7 @@ use futures::{FutureExt, StreamExt};
 use super::*;
 use crate::interest::tests::{attr, entry};
 use crate::outbox::{Frames, outbox};
-use crate::soft::ClientFacts;
+use crate::volume_state::ClientFacts;
 
 /// A session's lease with its slack.
 const LEASE: Duration = Duration::from_millis(1250);

@@ -11,10 +11,10 @@ use meta_core::{Corruption, View};
 
 use super::SessionStream;
 use super::round::Read;
+use crate::delegations::recalls::{Returned, at_once, queries};
 use crate::hub::VolumeSessions;
 use crate::outbox::Outgoing;
 use crate::reads::Answer;
-use crate::recalls::{Returned, at_once, queries};
 use crate::{Failed, ProposeError};
 
 /// Longest that new settings wait for directories: less than a command waits for its answer.
@@ -57,13 +57,13 @@ impl Wanted {
     fn query_attr(&mut self, hold: Grant, at: Position, answer: &mut Answer) -> Option<Returned> {
         self.add(hold.ino);
         let mut soft = self.volume.soft();
-        let queries = &soft.recalls.queries;
+        let queries = &soft.delegations.recalls.queries;
         let since = *self.first_query.get_or_insert(queries.next_number());
         let report = match queries.report_since(hold, since) {
             // A report leaves out what was committed before it, so the view must not be older.
             Some((_, arrived)) if at < arrived => return Some(at_once()),
             Some((report, _)) => report,
-            None => return soft.query_attr(hold, at),
+            None => return soft.recalling().query_attr(hold, at),
         };
         match &mut answer.response.body {
             Some(response::Body::Attr(attr)) if attr.ino == hold.ino => {
@@ -85,17 +85,22 @@ impl Wanted {
 
     /// `ino`: as in a recall.
     pub(super) fn add(&mut self, ino: u64) {
-        self.volume.soft().recalls.want(self.session, ino);
+        self.volume
+            .soft()
+            .delegations
+            .recalls
+            .want(self.session, ino);
         self.inos.push(ino);
     }
 
     /// Recalls all directories of other sessions, and waits for those that matter below `top`.
     pub(super) async fn recall_directories(&mut self, top: u64) -> Result<(), Corruption> {
         self.add(ALL_DIRECTORIES);
-        let waits = self
-            .volume
-            .soft()
-            .recall_from(self.session, ALL_DIRECTORIES, |_| true);
+        let waits =
+            self.volume
+                .soft()
+                .recalling()
+                .recall_from(self.session, ALL_DIRECTORIES, |_| true);
         self.volume.directories_returned(waits, top).await
     }
 
@@ -112,7 +117,11 @@ impl Wanted {
 impl Drop for Wanted {
     fn drop(&mut self) {
         for ino in &self.inos {
-            self.volume.soft().recalls.unwant(self.session, *ino);
+            self.volume
+                .soft()
+                .delegations
+                .recalls
+                .unwant(self.session, *ino);
         }
     }
 }
@@ -155,7 +164,7 @@ impl SessionStream {
     /// Logs the holds that reads ask for and may have, before they are answered. Returns whether a command was committed.
     pub(super) async fn grant(&self, reads: &mut [Read]) -> Result<bool, Failed> {
         let (leader, volume) = (&self.leader, &self.volume);
-        let (session, stream) = (self.session, self.stream);
+        let session = self.session;
         let (mut asking, mut directories) = (Vec::new(), Vec::new());
         let mut accepts_terms = true;
         for read in reads {
@@ -180,7 +189,7 @@ impl SessionStream {
                     let may_hold = Ino(ask.ino) != Ino::ROOT
                         && self.fence_admits(ask.accepts_terms)?
                         && volume.soft().may_hold_in_burst(
-                            (session, stream),
+                            session,
                             ask.ino,
                             ask.busy_ms.map(|ms| Duration::from_millis(ms.into())),
                             Instant::now(),
@@ -225,6 +234,7 @@ impl SessionStream {
         {
             volume
                 .soft()
+                .delegations
                 .directory_granted(session, ino, Instant::now());
         }
         Ok(true)
@@ -257,7 +267,7 @@ impl<V: View> Look<'_, V> {
             }
             if read.wishes.speculative {
                 let mut soft = self.wanted.volume.soft();
-                held.retain(|hold| !soft.has_ended(*hold, self.at));
+                held.retain(|hold| !soft.recalling().has_ended(*hold, self.at));
                 if !held.is_empty() || inos.iter().any(|(ino, _)| soft.has_earlier_lease(*ino)) {
                     answer.response.set_error(v1::FsError::Busy);
                     answer.response.body = None;
@@ -314,7 +324,8 @@ impl<V: View> Look<'_, V> {
             let Some(attr) = entry.attr else { continue };
             // Until the end of a hold is logged, it would reject a new holder's deferred operations.
             let is_others = |hold: Grant| {
-                hold.session != session && (holds || !volume.soft().has_ended(hold, self.at))
+                hold.session != session
+                    && (holds || !volume.soft().recalling().has_ended(hold, self.at))
             };
             if self.is_shared
                 && (attr.held && self.holds(attr.ino)?[0].is_some_and(is_others)
@@ -324,7 +335,11 @@ impl<V: View> Look<'_, V> {
             } else if holds && attr.flags & AttrFlag::Snapshot as u32 == 0 {
                 let is_covered = attr.nlink == 1 && attr.parent == directory;
                 entry.held = attr.kind() == FileKind::Directory
-                    || is_covered && volume.soft().may_cover(session, attr.ino, Instant::now());
+                    || is_covered
+                        && volume
+                            .soft()
+                            .granting()
+                            .may_cover(session, attr.ino, Instant::now());
             }
         }
         Ok(())

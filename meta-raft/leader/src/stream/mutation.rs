@@ -14,8 +14,8 @@ use super::{Done, SessionStream, all_returned};
 use crate::allowance::Turn;
 use crate::confined::numbers_of_command;
 use crate::outbox::Outgoing;
-use crate::soft::confirming::Outdates;
-use crate::soft::{Makes, Wake};
+use crate::volume_state::confirming::Outdates;
+use crate::volume_state::{Makes, Wake};
 use crate::{Failed, reads};
 
 /// What was returned is kept for so long for a session that is about to ask again: others could take it again and again.

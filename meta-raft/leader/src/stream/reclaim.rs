@@ -40,7 +40,7 @@ impl SessionStream {
         view: &impl View,
         ask: v1::Reclaim,
     ) -> Result<([Option<Grant>; 2], Position), QueryError> {
-        if self.read_only || !self.volume.soft().may_reclaim(self.session) {
+        if self.read_only || !self.volume.soft().granting().may_reclaim(self.session) {
             return Err(FsError::NotPermitted.into());
         }
         let (volume, ino) = (self.volume.id, Ino(ask.ino));
@@ -69,7 +69,10 @@ impl SessionStream {
             if hold.session != session && soft.recall(hold, at).is_some() {
                 return Ok(0);
             }
-            if hold.session == session && hold.ino == ino && soft.recalls.meet(hold).is_none() {
+            if hold.session == session
+                && hold.ino == ino
+                && soft.delegations.recalls.meet(hold).is_none()
+            {
                 return Ok(hold.number);
             }
         }

@@ -11,7 +11,7 @@ use super::round::Read;
 use crate::Failed;
 use crate::grants::Barrier;
 use crate::reads::Answer;
-use crate::soft::Soft;
+use crate::volume_state::VolumeState;
 
 impl SessionStream {
     /// Sends answers that were read at `position`. Returns the futures that send those which have
@@ -64,7 +64,7 @@ impl SessionStream {
         Ok(delayed)
     }
 
-    fn barrier(&self, soft: &Soft, read: &Read, answer: &Answer, now: Instant) -> Barrier {
+    fn barrier(&self, soft: &VolumeState, read: &Read, answer: &Answer, now: Instant) -> Barrier {
         if !soft.grants.is_blocking() {
             return Barrier::default();
         }

@@ -11,10 +11,10 @@ use meta_core::{Corruption, View};
 use super::holds::{Look, Wanted};
 use super::{Done, SessionStream, all_returned, weight};
 use crate::Failed;
+use crate::delegations::recalls::Returned;
 use crate::opens::Registered;
 use crate::outbox::Outgoing;
 use crate::reads::{self, Answer, refusal};
-use crate::recalls::Returned;
 
 /// Reads answered from one view before others get the thread.
 const READS_PER_TURN: usize = 64;

@@ -13,7 +13,7 @@ use meta_core::{Corruption, View};
 
 use super::holds::Wanted;
 use super::{SessionStream, all_returned};
-use crate::delegations::{Delegation, Trees, Whose, found, walk};
+use crate::delegations::trees::{Delegation, Trees, Whose, found, walk};
 use crate::{Failed, reads};
 
 /// How long a command may occupy its session's window before the session is told to ask again. A
@@ -86,6 +86,7 @@ impl SessionStream {
         let holders: HashSet<u64> = held.iter().map(|it| it.session).collect();
         let waits = volume
             .soft()
+            .recalling()
             .recall_from(session, all, |it| holders.contains(&it));
         let waits = Vec::from_iter(waits.into_iter().map(|it| it.1));
         all_returned(waits, &self.outbox).await

@@ -10,8 +10,8 @@ use super::SessionStream;
 use super::round::Read;
 use super::subtree::RECALL_WAIT;
 use crate::Failed;
+use crate::delegations::recalls::{Returned, at_once};
 use crate::reads::{Answer, refusal};
-use crate::recalls::{Returned, at_once};
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 

@@ -95,7 +95,7 @@ impl Log {
         (hub, volume)
     }
 
-    fn elect(&self, now: Instant) -> Soft {
+    fn elect(&self, now: Instant) -> VolumeState {
         let mut soft = soft(&self.sessions, now);
         soft.saw_settings(settings(meta_core::claims::CORE_LEVEL));
         soft.inherit(&self.records, VolumeId(1), &SessionTimings::default(), true)
@@ -103,7 +103,7 @@ impl Log {
         soft
     }
 
-    fn tick(&mut self, soft: &mut Soft, now: Instant) {
+    fn tick(&mut self, soft: &mut VolumeState, now: Instant) {
         soft.review_claims(&SessionTimings::default(), now);
         let notes = soft.claims.take_notes();
         self.run(Op::Yielded(v1::Yield {
@@ -151,7 +151,7 @@ impl crate::Records for Log {
     }
 }
 
-fn resume(soft: &mut Soft, session: u64, locks: &[v1::Lock], now: Instant) -> Frames {
+fn resume(soft: &mut VolumeState, session: u64, locks: &[v1::Lock], now: Instant) -> Frames {
     let facts = ClientFacts {
         takes_leases: true,
         ..Default::default()
@@ -245,9 +245,9 @@ fn a_directory_is_delegated_without_its_files_while_a_session_is_absent() {
     };
     let _frames = attach_as(&mut soft, 1, facts, now);
     let _ = soft.settle(1, now);
-    assert!(soft.may_hold_directory((1, 101), 7, now) && !soft.may_cover(1, 8, now));
+    assert!(soft.may_hold_directory((1, 101), 7, now) && !soft.granting().may_cover(1, 8, now));
     let _ = soft.end_session(2, now);
-    assert!(soft.may_cover(1, 8, now));
+    assert!(soft.granting().may_cover(1, 8, now));
 }
 
 #[test]
@@ -380,7 +380,7 @@ fn a_file_stays_in_its_tree_when_its_link_elsewhere_is_removed() {
         name: "link".into(),
         directory: false,
     }));
-    let mut trees = crate::delegations::Trees::new(VolumeId(1), &[top]);
+    let mut trees = crate::delegations::trees::Trees::new(VolumeId(1), &[top]);
     assert!(trees.find(&log.records, ino).unwrap().is_some());
     assert!(trees.find(&log.records, unrelated).unwrap().is_none());
 }
@@ -407,7 +407,7 @@ async fn an_old_file_of_a_dead_session_in_a_large_directory_is_in_no_other_tree(
         ..Default::default()
     }));
     let (_hub, volume) = log.lead();
-    let whose = crate::delegations::Whose::Only(session);
+    let whose = crate::delegations::trees::Whose::Only(session);
     // The second search begins at the bookmarks of the first.
     for (top, inside) in [
         (top, vec![ino]),
@@ -447,7 +447,10 @@ async fn work_on_a_tree_waits_only_for_dead_sessions_with_a_delegation_there() {
         };
         let stored = crate::gather::store_for_copy(&volume, &ask, Instant::now()).await;
         assert_eq!(stored.unwrap().sessions, awaited);
-        let waits = volume.soft().recall_from(0, ALL_DIRECTORIES, |_| true);
+        let waits = volume
+            .soft()
+            .recalling()
+            .recall_from(0, ALL_DIRECTORIES, |_| true);
         let returned = volume.directories_returned(waits, below).now_or_never();
         assert_eq!(returned.is_some(), awaited.is_empty());
     }

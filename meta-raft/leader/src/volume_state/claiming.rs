@@ -3,12 +3,11 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{ALL_HOLDS, VolumeId};
-use heliofs_proto::v1::Grant;
+use heliofs_proto::ids::VolumeId;
 use meta_core::claims::{self, Kind};
 use meta_core::{Corruption, View};
 
-use super::Soft;
+use super::VolumeState;
 use crate::claims::{FLUSHED, KEPT_FOR, NEEDS_RESET};
 use crate::hub::SessionTimings;
 use crate::outbox::LEASE_SLACK;
@@ -17,7 +16,7 @@ use crate::outbox::LEASE_SLACK;
 /// has passed since the last time.
 const SILENCE_STEPS: u32 = 10;
 
-impl Soft {
+impl VolumeState {
     /// Whether the volume's records have claims that count here. A mirror's are the source's.
     pub(crate) fn has_claims(&self) -> bool {
         self.knows_claims && !self.mirror
@@ -120,9 +119,9 @@ impl Soft {
             {
                 self.claims.claim(id, mark, now);
             }
-            if self.stops == 0 {
+            if !self.flushes.stops_grants() {
                 self.claims.release_flush(id, now);
-            } else if known.has_flushed(self.stop_call) {
+            } else if self.flushes.has_flushed_since_stop(known) {
                 self.claims.record_flush(id, now);
             }
             let kept_for = if silence < lapse {
@@ -137,13 +136,7 @@ impl Soft {
         }
         for (session, may_hold) in unindexed {
             if may_hold && self.claims.begin_indexing(session) {
-                let (ino, number) = (ALL_HOLDS, self.begin_call(0));
-                // Nobody waits, so a silent session does not lose its delegations for this.
-                drop(self.ask(Grant {
-                    ino,
-                    session,
-                    number,
-                }));
+                self.recalling().ask_for_all(session);
             } else if !self.grants.debts.requests.owes_delegation(session) {
                 self.claims.finish_indexing(session);
             }

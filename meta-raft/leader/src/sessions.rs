@@ -7,40 +7,43 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::limits::{IN_FLIGHT_MAX, LEASE_WAIT};
 use heliofs_proto::v1;
 
-use super::ClientFacts;
-use super::holding::STANDSTILL;
 use crate::grants::Post;
 use crate::interest::StreamId;
 use crate::outbox::{Outbox, Outgoing};
+use crate::volume_state::ClientFacts;
+
+/// A session that is silent for this long loses the delegations that others wait for. A host that pauses for a few
+/// seconds, as in a live migration, keeps them. It is shorter than the timeout of operations.
+pub(crate) const STANDSTILL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Session {
-    pub(super) facts: ClientFacts,
+    pub(crate) facts: ClientFacts,
     /// When a frame last came, or when the term began.
-    pub(super) heard: Instant,
+    pub(crate) heard: Instant,
     /// For how long earlier leaders had not heard it.
-    pub(super) silent_before: Duration,
-    pub(super) stream: Option<(StreamId, Outbox)>,
+    pub(crate) silent_before: Duration,
+    pub(crate) stream: Option<(StreamId, Outbox)>,
     /// It has attached in this term: it is known whether it may hold anything, or hold anything back.
-    pub(super) met: bool,
+    pub(crate) met: bool,
     /// When its stream ended.
-    pub(super) left: Option<Instant>,
+    pub(crate) left: Option<Instant>,
     /// A SessionEnd is proposed, or is about to be.
-    pub(super) ending: bool,
+    pub(crate) ending: bool,
     /// It is being ended although its client may be running.
-    pub(super) evicted: bool,
+    pub(crate) evicted: bool,
     /// See [`Outbox::name_lifetime`].
     pub(crate) name_lifetime: Option<Duration>,
     /// See `Hello.follows_promotion`.
-    pub(super) follows_promotion: bool,
+    pub(crate) follows_promotion: bool,
     /// See `Hello.flushes_files`.
-    pub(super) flushes_files: bool,
+    pub(crate) flushes_files: bool,
     /// Its latest report.
-    pub(super) activity: Option<v1::ClientActivity>,
-    pub(super) lock_waits: usize,
+    pub(crate) activity: Option<v1::ClientActivity>,
+    pub(crate) lock_waits: usize,
     /// Its latest response to a flush call on this stream.
-    pub(super) stored: v1::Stored,
+    pub(crate) stored: v1::Stored,
     /// It has declared on this stream that its delegations cover all that it holds back.
-    pub(super) has_declared: bool,
+    pub(crate) has_declared: bool,
     /// The sequence numbers of the commands on this stream that keep its leases of directories. A
     /// command from an earlier stream recalls them, because a new worker does not know its names.
     keeping: BTreeSet<u64>,
@@ -68,23 +71,23 @@ impl Session {
         }
     }
 
-    pub(super) fn hear(&mut self, now: Instant) {
+    pub(crate) fn hear(&mut self, now: Instant) {
         (self.heard, self.silent_before) = (now, Duration::ZERO);
     }
 
     /// For how long no leader has heard it. Time without a leader does not count.
-    pub(super) fn silence(&self, now: Instant) -> Duration {
+    pub(crate) fn silence(&self, now: Instant) -> Duration {
         self.silent_before + now.saturating_duration_since(self.heard)
     }
 
     /// Whether others no longer wait for its unflushed changes. A stream ends when a process dies,
     /// so that shortens the wait.
-    pub(super) fn is_unresponsive(&self, now: Instant) -> bool {
+    pub(crate) fn is_unresponsive(&self, now: Instant) -> bool {
         self.silence(now) >= STANDSTILL || self.left.is_some_and(|at| now >= at + LEASE_WAIT)
     }
 
     /// Unless it has attached in this term and said otherwise.
-    pub(super) fn may_hold(&self) -> bool {
+    pub(crate) fn may_hold(&self) -> bool {
         !self.met || self.facts.takes_leases || self.facts.takes_directories
     }
 
@@ -112,7 +115,7 @@ impl Sessions {
         self.all.get(&session)
     }
 
-    pub(super) fn get_mut(&mut self, session: u64) -> Option<&mut Session> {
+    pub(crate) fn get_mut(&mut self, session: u64) -> Option<&mut Session> {
         self.all.get_mut(&session)
     }
 
@@ -120,20 +123,20 @@ impl Sessions {
         self.all.iter()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut Session)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&u64, &mut Session)> {
         self.all.iter_mut()
     }
 
     /// The sessions other than `by` that may have delegations.
-    pub(super) fn other_holders(&self, by: u64) -> impl Iterator<Item = u64> {
+    pub(crate) fn other_holders(&self, by: u64) -> impl Iterator<Item = u64> {
         self.holders.iter().copied().filter(move |it| *it != by)
     }
 
-    pub(super) fn of_stream(&self, stream: StreamId) -> Option<u64> {
+    pub(crate) fn of_stream(&self, stream: StreamId) -> Option<u64> {
         self.by_stream.get(&stream).copied()
     }
 
-    pub(super) fn stream_of(&self, session: u64) -> Option<StreamId> {
+    pub(crate) fn stream_of(&self, session: u64) -> Option<StreamId> {
         Some(self.get(session)?.stream.as_ref()?.0)
     }
 
@@ -141,7 +144,7 @@ impl Sessions {
         Some(&self.get(session)?.stream.as_ref()?.1)
     }
 
-    pub(super) fn outboxes(&self) -> impl Iterator<Item = &Outbox> {
+    pub(crate) fn outboxes(&self) -> impl Iterator<Item = &Outbox> {
         self.all
             .values()
             .filter_map(|it| Some(&it.stream.as_ref()?.1))
@@ -159,7 +162,7 @@ impl Sessions {
         Post { sessions, at, now }
     }
 
-    pub(super) fn admit(&mut self, session: u64, now: Instant) {
+    pub(crate) fn admit(&mut self, session: u64, now: Instant) {
         if self.get(session).is_none() {
             self.insert(session, Session::silent_since(now));
         }
@@ -192,7 +195,7 @@ impl Sessions {
 
     /// Returns whether it was the session's current stream. Its end is no sign of life: a
     /// connection to a machine without power ends when a keepalive fails.
-    pub(super) fn detach(&mut self, session: u64, stream: StreamId, now: Instant) -> bool {
+    pub(crate) fn detach(&mut self, session: u64, stream: StreamId, now: Instant) -> bool {
         let is_current = self.stream_of(session) == Some(stream);
         if is_current && let Some(known) = self.all.get_mut(&session) {
             (known.stream, known.left, known.lock_waits) = (None, Some(now), 0);
@@ -201,7 +204,7 @@ impl Sessions {
         is_current
     }
 
-    pub(super) fn remove(&mut self, session: u64) {
+    pub(crate) fn remove(&mut self, session: u64) {
         self.holders.remove(&session);
         if let Some((stream, _)) = self.all.remove(&session).and_then(|it| it.stream) {
             self.by_stream.remove(&stream);
@@ -219,7 +222,7 @@ impl Sessions {
     }
 
     /// Whether a command that has just been applied keeps leases.
-    pub(super) fn take_keeping(&mut self, command: &v1::Command) -> bool {
+    pub(crate) fn take_keeping(&mut self, command: &v1::Command) -> bool {
         self.get_mut(command.session)
             .is_some_and(|it| it.keeping.remove(&command.sequence))
     }
@@ -243,7 +246,7 @@ impl Sessions {
     }
 
     /// Sessions that have not attached hold nothing.
-    pub(super) fn expect_nothing(&mut self) {
+    pub(crate) fn expect_nothing(&mut self) {
         for (id, known) in &mut self.all {
             if !std::mem::replace(&mut known.met, true) {
                 self.holders.remove(id);

@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use heliofs_proto::v1;
 
-use super::Soft;
+use super::VolumeState;
 
 /// Files and locks in one answer, so that it is made in a moment and fits into a message. One inode may exceed it by its own locks.
 const LISTED_MAX: usize = 10_000;
 
-impl Soft {
+impl VolumeState {
     /// One page of what is open and locked.
     pub fn holders(
         &self,
@@ -82,7 +82,7 @@ mod tests {
 
     use super::*;
     use crate::locks::tests::{INO, flock, ticket, waiting};
-    use crate::soft::tests::soft;
+    use crate::volume_state::tests::soft;
 
     #[test]
     fn holders_and_those_who_wait_are_told_apart() {

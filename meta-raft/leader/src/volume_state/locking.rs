@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use heliofs_proto::v1::{self, FsError, LockKind};
 
-use super::{Sessions, Soft};
+use super::{Sessions, VolumeState};
 use crate::claims::Claims;
 use crate::grace::Grace;
 use crate::locks::{LockTable, Owner, Ticket, Verdict};
@@ -37,7 +37,7 @@ pub(super) struct Context<'a> {
     position: Option<v1::Position>,
 }
 
-impl Soft {
+impl VolumeState {
     pub(super) fn locking(&mut self) -> (&mut Locks, Context<'_>) {
         let cx = Context {
             has_claims: self.has_claims(),

@@ -16,13 +16,14 @@ use crate::outbox::{Frames, outbox};
 
 mod claiming;
 mod covering;
+mod flushing;
 mod holding;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn soft(known: &[u64], began: Instant) -> Soft {
+pub(super) fn soft(known: &[u64], began: Instant) -> VolumeState {
     let grace = Grace::new(known.iter().copied(), began, TIMEOUT);
-    let mut soft = Soft::new(known, grace, NonZeroUsize::new(100).unwrap());
+    let mut soft = VolumeState::new(known, grace, NonZeroUsize::new(100).unwrap());
     soft.saw_settings(Some(v1::VolumeSettings {
         core_level: CORE_LEVEL_MOUNTS,
         ..Default::default()
@@ -30,19 +31,24 @@ pub(super) fn soft(known: &[u64], began: Instant) -> Soft {
     soft
 }
 
-fn attach(soft: &mut Soft, session: u64, now: Instant) -> Frames {
+fn attach(soft: &mut VolumeState, session: u64, now: Instant) -> Frames {
     attach_as(soft, session, ClientFacts::default(), now)
 }
 
 /// The stream's id is the session's plus 100.
-pub(super) fn attach_as(soft: &mut Soft, session: u64, facts: ClientFacts, now: Instant) -> Frames {
+pub(super) fn attach_as(
+    soft: &mut VolumeState,
+    session: u64,
+    facts: ClientFacts,
+    now: Instant,
+) -> Frames {
     let (outbox, frames) = outbox();
     assert!(soft.attach(session, session + 100, outbox, facts, now));
     frames
 }
 
 /// A volume whose only session, 1, has attached.
-fn one(now: Instant) -> (Soft, Frames) {
+fn one(now: Instant) -> (VolumeState, Frames) {
     let mut soft = soft(&[1], now);
     let frames = attach(&mut soft, 1, now);
     (soft, frames)
@@ -56,7 +62,7 @@ fn told(ino: u64, what: What) -> [Told; 1] {
     [Told { ino, what }]
 }
 
-fn lease(soft: &mut Soft, session: u64, ino: u64) {
+fn lease(soft: &mut VolumeState, session: u64, ino: u64) {
     soft.grants.interest.begin(session);
     soft.grants.interest.table.grant(session, ino, What::LEASE);
 }
@@ -157,7 +163,7 @@ async fn an_answer_waits_for_the_effects_of_what_it_shows() {
     let mut reader = attach(&mut soft, 1, now);
     let _writer = attach(&mut soft, 2, now);
     soft.start_at(position(5));
-    let tell = |soft: &mut Soft, seq, ino, answer: &mut _| {
+    let tell = |soft: &mut VolumeState, seq, ino, answer: &mut _| {
         soft.tell(101, position(seq), &told(ino, What::ATTR), answer)
     };
     let answer = |id| {
@@ -287,7 +293,7 @@ async fn closes_wake_the_reaper_only_while_there_are_orphans() {
 async fn a_session_has_one_stream_and_that_of_its_latest_hello() {
     let now = Instant::now();
     let mut soft = soft(&[1], now);
-    let attach = |soft: &mut Soft, attempt| {
+    let attach = |soft: &mut VolumeState, attempt| {
         let facts = ClientFacts {
             attempt,
             ..Default::default()
@@ -451,7 +457,7 @@ async fn a_client_at_work_in_a_directory_gets_its_new_attributes_with_the_invali
             vec![attr(7)],
         )
     };
-    let mut after = async |soft: &mut Soft, asks: bool, item: AppliedItem<'_>| {
+    let mut after = async |soft: &mut VolumeState, asks: bool, item: AppliedItem<'_>| {
         if asks {
             let _ = soft.tell(101, soft.seen(), &told(7, What::ATTR), &mut None);
         }

@@ -4,10 +4,11 @@ use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS};
 use heliofs_proto::limits::LEASE_WAIT;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::super::holding::{ALONE_FOR, STANDSTILL};
 use super::*;
+use crate::delegations::ALONE_FOR;
+use crate::delegations::recalls::Returned;
 use crate::interest::tests::entry;
-use crate::recalls::Returned;
+use crate::sessions::STANDSTILL;
 
 /// As the records name it; no leader here has granted it.
 const HOLD: v1::Grant = v1::Grant {
@@ -20,7 +21,7 @@ const LEASE: v1::WriteLease = v1::WriteLease {
     grant: HOLD.number,
 };
 
-fn holder(soft: &mut Soft, session: u64, now: Instant) -> Frames {
+fn holder(soft: &mut VolumeState, session: u64, now: Instant) -> Frames {
     let facts = ClientFacts {
         takes_leases: true,
         takes_directories: true,
@@ -34,7 +35,7 @@ fn holder(soft: &mut Soft, session: u64, now: Instant) -> Frames {
 }
 
 /// Sessions 1 and 2, at seq 5.
-fn two(now: Instant) -> (Soft, Frames, Frames) {
+fn two(now: Instant) -> (VolumeState, Frames, Frames) {
     let mut soft = soft(&[1, 2], now);
     soft.start_at(position(5));
     let (first, second) = (holder(&mut soft, 1, now), holder(&mut soft, 2, now));
@@ -62,11 +63,11 @@ async fn a_new_leader_waits_for_a_holder_that_has_not_come_back() {
 #[test]
 fn a_listing_can_tell_that_a_hold_has_ended_without_recalling_it() {
     let (mut soft, ..) = two(Instant::now());
-    assert!(!soft.has_ended(HOLD, position(5)));
+    assert!(!soft.recalling().has_ended(HOLD, position(5)));
     assert!(!soft.grants.debts.requests.is_waited_for(HOLD.session));
     soft.return_lease(1, LEASE);
-    assert!(!soft.has_ended(HOLD, position(4)));
-    assert!(soft.has_ended(HOLD, position(5)));
+    assert!(!soft.recalling().has_ended(HOLD, position(4)));
+    assert!(soft.recalling().has_ended(HOLD, position(5)));
 }
 
 #[test]
@@ -74,13 +75,13 @@ fn what_is_returned_is_free_before_it_is_logged_but_not_in_an_older_view() {
     let (mut soft, ..) = two(Instant::now());
     soft.return_lease(1, LEASE);
     assert_eq!(
-        soft.recalls.take_unlogged(true),
+        soft.delegations.recalls.take_unlogged(true),
         [],
         "it is in nobody's way"
     );
     assert!(is_over(&mut soft.recall(HOLD, position(4)).unwrap()));
     assert!(soft.recall(HOLD, position(5)).is_none());
-    assert_eq!(soft.recalls.take_unlogged(true), [HOLD]);
+    assert_eq!(soft.delegations.recalls.take_unlogged(true), [HOLD]);
     let later = v1::Grant { number: 4, ..HOLD };
     assert!(!is_over(&mut soft.recall(later, position(5)).unwrap()));
 }
@@ -121,7 +122,7 @@ fn who_was_seen_to_leave_is_passed_over_sooner_than_who_stands_still() {
 #[test]
 fn nothing_is_granted_that_others_use_or_wait_for_or_that_could_not_be_stored() {
     let now = Instant::now();
-    let grants = |hinder: fn(&mut Soft)| {
+    let grants = |hinder: fn(&mut VolumeState)| {
         let (mut soft, _first, _second) = two(now);
         soft.open(1, 7).unwrap();
         hinder(&mut soft);
@@ -130,23 +131,26 @@ fn nothing_is_granted_that_others_use_or_wait_for_or_that_could_not_be_stored() 
             soft.may_hold_directory((1, 101), 7, now),
         )
     };
-    assert_eq!(grants(|soft| soft.recalls.want(1, 7)), (true, true));
+    assert_eq!(
+        grants(|soft| soft.delegations.recalls.want(1, 7)),
+        (true, true)
+    );
     assert_eq!(
         grants(|soft| assert!(soft.open(2, 7).is_ok())),
         (false, true)
     );
     assert_eq!(
-        grants(|soft| soft.recalls.want(2, ALL_DIRECTORIES)),
+        grants(|soft| soft.delegations.recalls.want(2, ALL_DIRECTORIES)),
         (true, false)
     );
-    assert_eq!(grants(Soft::end_directories), (true, false));
-    let hindrances: [fn(&mut Soft); 6] = [
-        |soft| soft.recalls.want(2, 7),
-        |soft| soft.recalls.want(2, ALL_HOLDS),
-        Soft::begin_stop,
+    assert_eq!(grants(VolumeState::end_directories), (true, false));
+    let hindrances: [fn(&mut VolumeState); 6] = [
+        |soft| soft.delegations.recalls.want(2, 7),
+        |soft| soft.delegations.recalls.want(2, ALL_HOLDS),
+        VolumeState::begin_stop,
         |soft| soft.refuse_directories(true),
         |soft| soft.of_mirror(true),
-        |soft| soft.knows_holders = false,
+        |soft| soft.delegations.is_supported = false,
     ];
     assert_eq!(hindrances.map(grants), [(false, false); 6]);
 }
@@ -198,5 +202,5 @@ async fn a_recall_of_all_waits_for_who_may_hold_and_for_nobody_else() {
     assert_eq!(left(&mut waits), 1);
     soft.return_lease(1, next(&mut first).await.recalls[0]);
     assert_eq!(left(&mut waits), 0);
-    assert_eq!(soft.recalls.take_unlogged(false), []);
+    assert_eq!(soft.delegations.recalls.take_unlogged(false), []);
 }

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use heliofs_proto::v1::{self, FsError, change::Op as Change, command::Op};
 
-use super::Soft;
+use super::VolumeState;
 use crate::grants::{Barrier, Cached};
 
 /// The names that a command may remove, or the permissions that it may change.
@@ -58,7 +58,7 @@ impl Outdates {
         }
     }
 
-    /// What deferred operations change has left the caches before the grant: see `Soft::cover`.
+    /// What deferred operations change has left the caches before the grant: see `VolumeState::cover`.
     fn of_batch(batch: &v1::Batch) -> Self {
         let mut directories = Vec::new();
         for change in batch.changes.iter().filter(|it| it.undeferred) {
@@ -88,7 +88,7 @@ impl Outdates {
     }
 }
 
-impl Soft {
+impl VolumeState {
     /// See [`crate::grants::Grants::ask_to_confirm`].
     pub(crate) fn ask_to_confirm(
         &mut self,

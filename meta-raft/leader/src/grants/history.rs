@@ -10,26 +10,26 @@ use crate::interest::{Effects, StreamId};
 const RECENT_MAX: usize = 4096;
 
 /// One of the last commands.
-pub(super) struct Recent {
+pub(crate) struct Recent {
     pub seq: u64,
     pub effects: Effects,
     /// The stream that it has granted delegations to, or whose deferred operations it has applied.
     pub holder: Option<StreamId>,
 }
 
-pub(super) struct History {
+pub(crate) struct History {
     recent: VecDeque<Recent>,
     /// The last command that moved extents without changing their files.
     pub relocated: Position,
 }
 
 impl History {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (recent, relocated) = (VecDeque::new(), Position::START);
         Self { recent, relocated }
     }
 
-    pub(super) fn push(&mut self, command: Recent) {
+    pub(crate) fn push(&mut self, command: Recent) {
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();
         }
@@ -37,18 +37,18 @@ impl History {
     }
 
     /// The commands after `position`, newest first.
-    pub(super) fn since(&self, position: Position) -> impl Iterator<Item = &Recent> {
+    pub(crate) fn since(&self, position: Position) -> impl Iterator<Item = &Recent> {
         let later = self.recent.iter().rev();
         later.take_while(move |it| it.seq > position.seq)
     }
 
     /// Whether some effects after `position` and up to `seen` are no longer known.
-    pub(super) fn has_forgotten(&self, position: Position, seen: Position) -> bool {
+    pub(crate) fn has_forgotten(&self, position: Position, seen: Position) -> bool {
         let oldest = self.recent.front();
         seen > position && oldest.is_none_or(|it| it.seq > position.seq + 1)
     }
 
-    pub(super) fn may_have_changed(
+    pub(crate) fn may_have_changed(
         &self,
         since: Position,
         seen: Position,

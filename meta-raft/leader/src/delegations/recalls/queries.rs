@@ -8,7 +8,7 @@ use heliofs_proto::v1::{self, AttrFlag, Grant};
 
 use super::Returned;
 use crate::grants::requests::{Request, Requests};
-use crate::soft::sessions::Sessions;
+use crate::sessions::Sessions;
 
 /// The queries of one volume. At most one is in flight for a delegation, however many readers wait.
 #[derive(Default)]

@@ -4,11 +4,11 @@ use std::time::Instant;
 
 use heliofs_proto::v1::{self, FileKind, response::Body};
 
-use super::Soft;
+use super::VolumeState;
 use crate::grants::Cached;
 use crate::interest::Effects;
 
-impl Soft {
+impl VolumeState {
     /// Recalls the read leases and invalidates the attributes of the files that a page of a
     /// delegated `directory` covers. The page must wait for the returned future, which ends when no
     /// other client goes by the directory's names, or by its permissions or those of these files.

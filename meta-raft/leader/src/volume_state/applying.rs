@@ -1,4 +1,4 @@
-//! What clients were told, what changed, and how the two are kept in one order.
+//! Keeps applied commands and the responses to reads in one order, so that no cache misses a change.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -8,17 +8,17 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FsError, command::Op};
 
 use super::covering::files_in;
-use super::history::Recent;
-use super::leasing::new_directory;
-use super::{Makes, Soft, Telling, Wake};
+use super::{Makes, Telling, VolumeState, Wake};
 use crate::Pinned;
 use crate::grants::Post;
+use crate::grants::history::Recent;
+use crate::grants::leases::{leased_file, new_directory};
 use crate::interest::{Effects, StreamId, Told, What, everything};
 use crate::observer::AppliedItem;
 use crate::outbox::{Outbox, Outgoing};
 use crate::reads;
 
-impl Soft {
+impl VolumeState {
     /// A command was applied; called in the order of positions, before anybody is sent its reply.
     pub fn applied(&mut self, applied: &AppliedItem<'_>, now: Instant) -> Wake {
         let command: &v1::Command = &applied.command;
@@ -61,14 +61,14 @@ impl Soft {
             self.grants.delay_reply(position.seq, barrier);
         }
         if matches!(&command.op, Some(Op::Relocate(it)) if !it.moves.is_empty()) {
-            self.history.relocated = position;
+            self.grants.history.relocated = position;
         }
         let holder = match &command.op {
             Some(Op::Hold(hold)) => self.sessions.stream_of(hold.session),
             Some(Op::Batch(_)) => by,
             _ => None,
         };
-        self.history.push(Recent {
+        self.grants.history.push(Recent {
             seq: position.seq,
             effects,
             holder,
@@ -79,7 +79,7 @@ impl Soft {
 
         let reply = &applied.reply;
         if let Some(made) = new_directory(reply).filter(|_| keeps_leases) {
-            self.grant_read_lease(command.session, made, &v1::Response::default());
+            self.grant_read_lease(command.session, made, None);
         }
         let refused = reply.error() != FsError::None;
         // The answer to a repeated command is of the position where it first took effect.
@@ -157,7 +157,7 @@ impl Soft {
             ) if !refused => self.saw_settings(*settings),
             Some(Op::SessionEnd(end)) if !refused => return self.end_session(end.session, now),
             Some(Op::Yielded(ended)) => {
-                self.recalls.logged(&ended.grants);
+                self.delegations.recalls.logged(&ended.grants);
                 self.claims.applied(&ended.notes);
             }
             // Whatever it unlinked.
@@ -181,6 +181,37 @@ impl Soft {
         Wake::default()
     }
 
+    /// Leases a directory or a `file` as it was read, unless another session may be writing it.
+    fn grant_read_lease(
+        &mut self,
+        session: u64,
+        read: (u64, Position),
+        file: Option<v1::Attr>,
+    ) -> bool {
+        let post = self.sessions.post(self.seen, Instant::now());
+        let is_granted = self.writers.others(session, read.0).next().is_none()
+            && self.grants.lease(session, read, file, &self.opens, post);
+        if let Some(file) = file.filter(|_| is_granted && !self.mirror) {
+            self.grants.removals.leased(file.parent, read.0, post.now);
+        }
+        is_granted
+    }
+
+    /// The session has returned a recalled lease. If it has the file open, it has said so before.
+    pub(crate) fn return_read_lease(&mut self, session: u64, ino: u64) -> Wake {
+        self.grants.give_back(session, ino);
+        self.freed(&[ino])
+    }
+
+    /// Whether the next leader would wait for the session's lease. That of a mirror does not.
+    pub(crate) fn honors_lease(&self, session: u64) -> bool {
+        !self.mirror
+            && self
+                .sessions
+                .get(session)
+                .is_some_and(|it| it.name_lifetime.is_some())
+    }
+
     fn unlinked(&mut self, ino: u64) {
         self.orphans.add(ino);
         self.survey.unlinked(ino);
@@ -201,7 +232,8 @@ impl Soft {
         outbox.send(Outgoing::Response(v1::Response {
             id,
             registration: self.opens.made(session, made),
-            read_lease: new_directory(&reply).is_some_and(|it| self.is_leased_since(session, it)),
+            read_lease: new_directory(&reply)
+                .is_some_and(|it| self.grants.is_leased_since(session, it, self.seen)),
             ..reads::carrying(v1::response::Body::Reply(reply))
         }));
     }
@@ -241,7 +273,7 @@ impl Soft {
         let post = self.sessions.post(seen, now);
         let mut changes = Vec::new();
         let mut changed_at = |seq: u64, message: v1::Invalidation| changes.push((seq, message));
-        let forgotten = self.history.has_forgotten(position, seen);
+        let forgotten = self.grants.history.has_forgotten(position, seen);
         for told in told {
             self.grants.grant(session, *told, &self.opens, post);
             if forgotten {
@@ -259,7 +291,7 @@ impl Soft {
                 seq,
                 effects,
                 holder,
-            } in self.history.since(position)
+            } in self.grants.history.since(position)
             {
                 let is_own = *holder == Some(stream);
                 // A holder corrects its caches after its batches. It would take an invalidation
@@ -274,7 +306,7 @@ impl Soft {
                             changed_at(*seq, message);
                         }
                     });
-                // `Soft::cover` may already have passed over this stream, which was not told yet.
+                // `VolumeState::cover` may already have passed over this stream, which was not told yet.
                 let delegated = effects.delegated().filter(|_| !is_own);
                 for ino in delegated.flat_map(|directory| files_in(directory, body)) {
                     changed_at(*seq, everything(ino, What::ATTR));
@@ -295,8 +327,9 @@ impl Soft {
         if let Some(mut response) = response.take() {
             // The inode that a read names is the first that it tells of.
             let wanted = told.first().filter(|_| response.read_lease);
-            response.read_lease = wanted
-                .is_some_and(|it| self.grant_read_lease(session, (it.ino, position), &response));
+            response.read_lease = wanted.is_some_and(|it| {
+                self.grant_read_lease(session, (it.ino, position), leased_file(&response))
+            });
             if let Some(v1::response::Body::Opened(opened)) = &response.body {
                 let ino = opened.attr.as_ref().map_or(0, |attr| attr.ino);
                 response.registration = self.opens.number(session, ino);

@@ -1,9 +1,8 @@
-//! One volume's soft state on the leader: sessions and their streams, opens, locks, who was told what.
+//! What the leader keeps in memory for one volume: sessions, open files, locks, leases and delegations.
 //!
-//! It lies under one mutex per volume, so that "what was told" and "what changed" have one order. No I/O, no waiting: time
-//! is an argument, and what has to be sent goes into the streams' queues.
+//! One mutex protects it, so responses and changes have one order. It does no I/O and never waits:
+//! time is an argument, and messages go into the queues of the streams.
 
-use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,12 +11,12 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use meta_core::limits::CORE_LEVEL_MOUNTS;
 
-use self::history::History;
 use self::locking::Locks;
-use self::sessions::{Session, Sessions};
 use crate::Pinned;
 use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
 use crate::claims::Claims;
+use crate::delegations::Delegations;
+use crate::flushes::FlushCalls;
 use crate::grace::Grace;
 use crate::grants::Grants;
 use crate::grants::requests::Request;
@@ -25,23 +24,18 @@ use crate::interest::StreamId;
 use crate::opens::Opens;
 use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
-use crate::recalls::Recalls;
+use crate::sessions::{Session, Sessions};
 use crate::survey::Survey;
 use crate::writers::Writers;
 
+mod applying;
 mod claiming;
 pub(crate) mod confirming;
 mod covering;
-mod earlier;
-mod history;
+mod delegating;
 mod holders;
-mod holding;
-mod leasing;
 mod locking;
 mod opening;
-pub(crate) mod sessions;
-mod storing;
-mod telling;
 #[cfg(test)]
 mod tests;
 mod writing;
@@ -59,15 +53,15 @@ pub struct ClientFacts {
     pub build: String,
     /// The client's process.
     pub pid: u32,
-    /// It may hold files: `Hello.holds_files`, not the hello's field of this name.
+    /// It may get file delegations. This is `Hello.holds_files`, not the field of this name.
     pub takes_leases: bool,
-    /// It may hold directories: `Hello.holds_directories`.
+    /// It may get directory delegations if it asks. Every mount that can write says so.
     pub takes_directories: bool,
-    /// It is of an earlier release, and may have leases of an earlier leader: see [`Soft::refuses`].
+    /// It is of an earlier release, and may have leases of an earlier leader: see [`VolumeState::refuses`].
     pub lacks_versions: bool,
     /// Which of its hellos said so; 0: it does not number them.
     pub attempt: u64,
-    /// It stores what it holds back when it is asked to.
+    /// It flushes everything on request.
     pub stores_when_asked: bool,
     /// The name of the token that it came with.
     pub token: String,
@@ -81,7 +75,7 @@ impl std::fmt::Display for ClientFacts {
     }
 }
 
-/// What a change of the soft state makes worth doing.
+/// What a change of the state makes worth doing.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 #[must_use]
 pub struct Wake {
@@ -105,7 +99,7 @@ impl Wake {
     }
 }
 
-/// How much soft state there is.
+/// The size of a volume's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
     /// Sessions.
@@ -114,7 +108,7 @@ pub struct Sizes {
     pub streams: usize,
     /// Inodes held open.
     pub opens: usize,
-    /// Inodes that somebody was told about.
+    /// Inodes that some client may cache.
     pub told: usize,
 }
 
@@ -123,43 +117,29 @@ pub struct Sizes {
 pub enum Telling {
     /// It was queued.
     Told,
-    /// The effects of its position are not known here yet: wait until [`Soft::seen`] reaches it.
+    /// The effects of its position are not known here yet: wait until [`VolumeState::seen`] reaches it.
     TooEarly,
 }
 
-/// A volume's soft state.
-pub struct Soft {
+/// See the module.
+pub struct VolumeState {
     pub(crate) sessions: Sessions,
     opens: Opens,
     pub(crate) writers: Writers,
-    pub(crate) recalls: Recalls,
+    pub(crate) delegations: Delegations,
+    flushes: FlushCalls,
     pub(crate) grants: Grants,
     pub(crate) claims: Claims,
     pub(crate) survey: Survey,
     /// The volume's feature version has claims.
     knows_claims: bool,
-    /// The number of the last call to store everything, or to return it.
-    calls: u64,
-    /// The volume's core level has holders. Until then nothing is granted.
-    knows_holders: bool,
-    /// See [`Soft::end_directories`].
-    stopped: bool,
-    /// The metadata's disks are nearly full: nothing is granted, as what is answered ahead can't be refused.
-    full: bool,
-    /// See [`Soft::begin_stop`].
-    stops: usize,
-    /// The first call that was made after delegations had stopped.
-    stop_call: u64,
     locks: Locks,
     pub(crate) grace: Grace,
-    /// Orphans still rest: see [`Soft::look`].
+    /// Orphans still rest: see [`VolumeState::look`].
     resting: bool,
-    history: History,
-    /// By session and directory, when it was last granted on request.
-    directory_grants: HashMap<(u64, u64), Instant>,
     seen: Position,
     orphans: Orphans,
-    /// The volume is a mirror: commands are of the source's sessions.
+    /// The volume is a mirror, so commands are from the source's sessions.
     mirror: bool,
     /// Which dead segments are leased to whom.
     pub deletions: SegmentLeases,
@@ -175,11 +155,11 @@ pub struct Soft {
     pub copies: CopyLeases,
     /// What streams are shown that read only what the region's own bucket has all of.
     pin: Option<Arc<dyn Pinned>>,
-    /// This state is nobody's any more, and where the leader is now, if known.
+    /// The term has ended. The value is the new leader, if that is known.
     moved: Option<String>,
 }
 
-impl Soft {
+impl VolumeState {
     /// The state of a volume for a term that began at `grace.began()`; `known` are the sessions of the records.
     pub fn new(known: &[u64], grace: Grace, inodes_told_max: NonZeroUsize) -> Self {
         let mut sessions = Sessions::default();
@@ -190,22 +170,15 @@ impl Soft {
             sessions,
             opens: Opens::default(),
             writers: Writers::default(),
-            recalls: Recalls::default(),
+            delegations: Delegations::default(),
+            flushes: FlushCalls::default(),
             grants: Grants::new(inodes_told_max),
             claims: Claims::awaiting(known),
             survey: Survey::default(),
             knows_claims: false,
-            calls: 0,
-            stopped: false,
-            full: false,
-            stops: 0,
-            stop_call: 0,
-            knows_holders: false,
             locks: Locks::default(),
             grace,
             resting: true,
-            history: History::new(),
-            directory_grants: HashMap::new(),
             seen: Position::START,
             orphans: Orphans::default(),
             mirror: false,
@@ -219,7 +192,7 @@ impl Soft {
         }
     }
 
-    /// Of a mirror, commands change what is told and nothing else: whom they are of lives elsewhere.
+    /// At a mirror, commands only invalidate caches, because their sessions are at the source.
     pub fn of_mirror(&mut self, mirror: bool) {
         self.mirror = mirror;
     }
@@ -227,7 +200,7 @@ impl Soft {
     /// The volume has these settings.
     pub fn saw_settings(&mut self, settings: Option<v1::VolumeSettings>) {
         let level = settings.map_or(0, |it| it.core_level);
-        self.knows_holders |= level >= CORE_LEVEL_MOUNTS;
+        self.delegations.is_supported |= level >= CORE_LEVEL_MOUNTS;
         self.knows_claims |= level >= meta_core::claims::CORE_LEVEL;
     }
 
@@ -298,7 +271,7 @@ impl Soft {
     }
 
     /// A stream has resumed, and its kernel may go by what it was told before until `until`. A few
-    /// such streams hear of every change. Call this before [`Soft::settle`].
+    /// such streams hear of every change. Call this before [`VolumeState::settle`].
     pub fn follow_all(&mut self, stream: StreamId, until: Instant) {
         let Some(session) = self.sessions.of_stream(stream) else {
             return;
@@ -315,9 +288,9 @@ impl Soft {
         let mut freed = self.opens.reassert(session, opens);
         freed.extend(self.grants.end_leases(session));
         let requests = &mut self.grants.debts.requests;
-        self.recalls.forget_earlier(requests, session);
+        self.delegations.recalls.forget_earlier(requests, session);
         if !self.sessions.get(session).is_some_and(Session::may_hold) {
-            self.recalls.end_session(requests, session);
+            self.delegations.recalls.end_session(requests, session);
         }
         requests.repeat(&self.sessions, session);
         // What it does not name it does not hold: an unlock may have been lost with the stream.
@@ -379,8 +352,7 @@ impl Soft {
     /// Looks at the clock: ends the grace period, and wakes the reaper once when orphans need not rest any more.
     pub fn look(&mut self, now: Instant) -> Wake {
         self.tick(now);
-        self.directory_grants
-            .retain(|_, at| now < *at + holding::ALONE_FOR);
+        self.delegations.prune(now);
         self.grants.prune(now);
         let rested = self.resting && self.grace.may_reap(now);
         if rested {
@@ -493,8 +465,8 @@ impl Soft {
         requests.end(session, Request::Flush);
         requests.end_file_flushes(session);
         self.writers.retain(session, |_| false);
-        self.recalls.forget_earlier(requests, session);
-        self.recalls.end_session(requests, session);
+        self.delegations.recalls.forget_earlier(requests, session);
+        self.delegations.recalls.end_session(requests, session);
         let mut freed = self.opens.end_session(session);
         freed.extend(self.grants.end_leases(session));
         let wake = self.freed(&freed);

@@ -4,11 +4,11 @@ use std::time::Instant;
 
 use heliofs_proto::v1::{self, FlushScope};
 
-use super::Soft;
+use super::VolumeState;
+use crate::delegations::recalls::Returned;
 use crate::grants::requests::Request;
-use crate::recalls::Returned;
 
-impl Soft {
+impl VolumeState {
     /// The session may write a file that it has open. Other sessions could open the file under
     /// their read leases without asking, so those are recalled, and responses about it wait for them.
     pub(crate) fn begin_writing(&mut self, session: u64, ino: u64, now: Instant) {
@@ -22,14 +22,14 @@ impl Soft {
         }
     }
 
-    /// Like [`Soft::begin_writing`], for a file that the session only claims to have open.
+    /// Like [`VolumeState::begin_writing`], for a file that the session only claims to have open.
     pub(crate) fn begin_writing_if_open(&mut self, session: u64, ino: u64, now: Instant) {
         if self.opens.has(session, ino) {
             self.begin_writing(session, ino, now);
         }
     }
 
-    /// Takes what a hello says about writing. Call it after [`Soft::reassert`]. A session stays a
+    /// Takes what a hello says about writing. Call it after [`VolumeState::reassert`]. A session stays a
     /// writer of the files that it still has open, because a new worker names them only later.
     pub(crate) fn resume_writing(&mut self, session: u64, hello: &v1::Hello, now: Instant) {
         let flushes = hello.flushes_files;
@@ -75,7 +75,7 @@ impl Soft {
         writers.into_iter().map(ask).collect()
     }
 
-    /// A writer responds to [`Soft::ask_writers`]. Responses that nobody asked for are ignored.
+    /// A writer responds to [`VolumeState::ask_writers`]. Responses that nobody asked for are ignored.
     pub(crate) fn file_flushed(&mut self, session: u64, flushed: v1::Flushed) {
         let asked = flushed.request.unwrap_or_default();
         let request = Request::FlushFile(asked.ino, asked.number, asked.scope());

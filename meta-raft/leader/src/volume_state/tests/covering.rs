@@ -3,14 +3,14 @@
 use futures::FutureExt;
 use heliofs_proto::v1::response::Body;
 
-use super::super::holding::ALONE_FOR;
 use super::*;
+use crate::delegations::ALONE_FOR;
 
 const DIRECTORY: u64 = 10;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Sessions 1 and 2 at seq 5. The returned time is so far ahead that the real clock does not matter.
-fn two() -> (Soft, [(Outbox, Frames); 2], Instant) {
+fn two() -> (VolumeState, [(Outbox, Frames); 2], Instant) {
     let mut soft = soft(&[1, 2], Instant::now());
     let now = Instant::now() + 3600 * SECOND;
     soft.start_at(position(5));
@@ -30,14 +30,14 @@ fn two() -> (Soft, [(Outbox, Frames); 2], Instant) {
 }
 
 /// Responds with something that was read at seq 5.
-fn tell(soft: &mut Soft, stream: StreamId, ino: u64, body: Option<Body>) {
+fn tell(soft: &mut VolumeState, stream: StreamId, ino: u64, body: Option<Body>) {
     let mut response = body.map(crate::reads::carrying);
     let telling = soft.tell(stream, position(5), &told(ino, What::ATTR), &mut response);
     assert_eq!(telling, Telling::Told);
 }
 
 /// Session 1 gets the directory at seq 6.
-fn grant(soft: &mut Soft, now: Instant) {
+fn grant(soft: &mut VolumeState, now: Instant) {
     let op = Op::Hold(v1::Hold {
         session: 1,
         inos: vec![DIRECTORY],
@@ -70,15 +70,15 @@ fn use_before_a_burst_does_not_prevent_a_grant_unless_the_session_has_just_had_o
     tell(&mut soft, 102, DIRECTORY, None);
     let now = began + 2 * SECOND;
     let granted = [None, Some(3 * SECOND), Some(SECOND)]
-        .map(|busy| soft.may_hold_in_burst((1, 101), DIRECTORY, busy, now));
+        .map(|busy| soft.may_hold_in_burst(1, DIRECTORY, busy, now));
     assert_eq!(granted, [false, false, true]);
 
-    soft.directory_granted(1, DIRECTORY, now);
+    soft.delegations.directory_granted(1, DIRECTORY, now);
     let _ = soft.look(now + SECOND);
     tell(&mut soft, 102, DIRECTORY, None);
     let granted = [3 * SECOND, ALONE_FOR].map(|waited| {
         let _ = soft.look(now + waited);
-        soft.may_hold_in_burst((1, 101), DIRECTORY, Some(SECOND), now + waited)
+        soft.may_hold_in_burst(1, DIRECTORY, Some(SECOND), now + waited)
     });
     assert_eq!(granted, [false, true]);
 }

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 
-use super::{Soft, Wake};
+use super::{VolumeState, Wake};
 use crate::opens::Registered;
 
-impl Soft {
+impl VolumeState {
     /// Registers an open before its attributes are read. `Ok` says whether somebody held the inode before, and whether this
     /// session did not.
     pub fn open(&mut self, session: u64, ino: u64) -> Result<Registered, FsError> {
@@ -31,7 +31,9 @@ impl Soft {
             return Wake::default();
         }
         let requests = &mut self.grants.debts.requests;
-        self.recalls.return_earlier(requests, session, ino);
+        self.delegations
+            .recalls
+            .return_earlier(requests, session, ino);
         self.writers.remove(session, ino);
         if self.opens.release(session, ino, last) {
             self.freed(&[ino])
@@ -63,7 +65,7 @@ impl Soft {
     }
 
     /// At most `max` orphans that nobody holds; from now on nobody can open them. Fewer than `max`: those are all that are
-    /// known, but see [`Soft::orphan_search`].
+    /// known, but see [`VolumeState::orphan_search`].
     pub fn begin_reaps(&mut self, max: usize, now: Instant) -> Vec<u64> {
         let (mut free, knows_all) = (BTreeSet::new(), self.grace.may_reap(now));
         self.survey.is_restricting = !knows_all;
@@ -96,7 +98,7 @@ impl Soft {
         self.orphans.found(inos, more);
     }
 
-    /// The orphans of which [`Soft::awaits_reap`] is true. `None`: a search has yet to find some.
+    /// The orphans of which [`VolumeState::awaits_reap`] is true. `None`: a search has yet to find some.
     pub(crate) fn awaiting_reap(&self, now: Instant) -> Option<Vec<u64>> {
         if self.orphans.search_after().is_some() && self.grace.misses_nobody(now) {
             return None;
@@ -128,7 +130,7 @@ impl Soft {
         self.survey.reaped(ino);
     }
 
-    /// Nothing may be reaped yet; [`Soft::look`] tells when.
+    /// Nothing may be reaped yet; [`VolumeState::look`] tells when.
     pub fn rests(&self, now: Instant) -> bool {
         !self.grace.may_reap(now) && self.survey.cleared.is_empty()
     }
