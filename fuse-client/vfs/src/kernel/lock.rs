@@ -18,7 +18,7 @@ use crate::errno::{Errno, FsResult};
 use crate::file::buffer::fence::Fence;
 use crate::file::handle::FileHandle;
 use crate::process::users_of_locks;
-use crate::recovery::handoff::record_session;
+use crate::recovery::log::session::record_session;
 use crate::recovery::log::{Entry, LockOwner, OpenFile, Record, RecoveryLog};
 use crate::types::Caller;
 

@@ -12,7 +12,6 @@ mod losses;
 mod recovery;
 mod released;
 mod replay;
-mod session;
 mod slots;
 mod snapshot;
 
@@ -27,7 +26,6 @@ use meta_client::{ClientError, SessionState};
 
 pub use self::recovery::{Crashed, Recovery, inodes_at_risk};
 pub(crate) use self::replay::Replay;
-pub(crate) use self::session::record_session;
 pub use self::slots::{Slot, Slots};
 use self::snapshot::SavedInode;
 pub use self::snapshot::Snapshot;
@@ -38,6 +36,7 @@ use crate::file::inode::Trouble;
 use crate::fs::Fs;
 use crate::recovery::log::RecoveryLog;
 use crate::recovery::log::operations::QueueLog;
+use crate::recovery::log::session::record_session;
 use crate::types::KERNEL_LIFETIME_MAX;
 
 /// How long the kernel may use a name or an attribute after the reply. It starts the timeout only

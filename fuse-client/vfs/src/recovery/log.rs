@@ -20,6 +20,7 @@
 pub(crate) mod memory;
 pub(crate) mod operations;
 mod record;
+pub(crate) mod session;
 #[cfg(test)]
 mod tests;
 
