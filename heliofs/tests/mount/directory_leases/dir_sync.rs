@@ -1,5 +1,5 @@
-//! By default and with `--dir-sync`, a mount defers no names. It holds a directory only to know
-//! which are missing.
+//! By default and with `--dir-sync`, a mount defers no names. It knows which are missing from
+//! the read lease of their directory.
 
 use support::relay::Relay;
 
@@ -32,7 +32,9 @@ fn a_new_name_takes_one_round_trip_where_the_mount_is_alone_also_under_a_new_lea
     cluster.kill_node(cluster.leader());
     gets_fast("old");
     assert_eq!(fs::read(mount.join("old/file")).unwrap(), b"x");
-    assert_eq!(commands(&cluster, "once", "batch"), 0);
+    for command in ["batch", "hold", "yield"] {
+        assert_eq!(commands(&cluster, "once", command), 0, "{command}");
+    }
 }
 
 #[test]
@@ -50,7 +52,7 @@ fn a_far_mount_finds_at_once_what_another_has_made_in_its_directory() {
     let near = cluster.mount("far");
     for directory in 0..5 {
         fs::create_dir(far.join(directory.to_string())).unwrap();
-        // The first one while the directory is held, the others after that.
+        // The first one under the lease that came with the directory, the others after that.
         for file in 0..5 {
             let name = format!("{directory}/{file}");
             assert!(!far.join(&name).exists());
@@ -78,11 +80,15 @@ fn a_mount_that_was_paused_finds_what_others_have_made_meanwhile() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_directory_in_which_nothing_is_made_is_returned_unasked() {
+fn only_a_deferring_mount_takes_the_delegation_of_its_new_directory() {
     let cluster = volume("unused", 1);
-    let mount = cluster.mount("unused");
-    fs::create_dir(mount.join("d")).unwrap();
-    wait_for("its return", Duration::from_secs(60), || {
-        (commands(&cluster, "unused", "yield") > 0).then_some(())
-    });
+    let (default, deferring) = (cluster.mount("unused"), cluster.mount_deferred("unused"));
+    let returns_after_a_listing = |maker: &Mount, reader: &Mount, name: &str| {
+        fs::create_dir(maker.join(name)).unwrap();
+        fs::write(maker.join(name).join("file"), "x").unwrap();
+        assert_eq!(names(&reader.join(name)), ["file"]);
+        commands(&cluster, "unused", "yield")
+    };
+    assert_eq!(returns_after_a_listing(&default, &deferring, "a"), 0);
+    assert_ne!(returns_after_a_listing(&deferring, &default, "b"), 0);
 }

@@ -217,3 +217,19 @@ fn a_resumed_fleet_is_waited_for_once_instead_of_being_sent_every_change() {
     scene.now = until;
     assert!(scene.rename(WRITER, 7).is_empty());
 }
+
+#[test]
+fn a_command_that_keeps_its_own_lease_still_recalls_those_of_others() {
+    let mut scene = leases(&[(1, 7), (2, 7)]);
+    let (now, post) = (scene.now, scene.sessions.post(Position::START, scene.now));
+    let barrier = (scene.grants).change([7].into_iter(), (1, &[7]), Barrier::default(), post);
+    assert_eq!(sessions(&barrier), [2]);
+    assert_eq!(scene.grants.readers(7, 2), [1]);
+    assert!(scene.grants.may_lease(1, 7, now));
+    assert!(!scene.grants.may_lease(3, 7, now));
+
+    scene.grants.give_back(2, 7);
+    assert_eq!(sessions(&scene.change(WRITER, &[7])), [1]);
+    scene.grants.give_back(1, 7);
+    assert!(!scene.grants.may_lease(1, 7, now), "another has changed it");
+}

@@ -135,3 +135,88 @@ fn a_file_that_a_mirror_has_not_copied_yet_is_asked_for_again() {
     open(&mut leases, 7, page);
     assert!(leases.file(7).is_none());
 }
+
+fn create(name: &'static str) -> Op {
+    Op::Create(v1::Create {
+        parent: DIRECTORY,
+        name: name.into(),
+        ..Default::default()
+    })
+}
+
+fn unlink(name: &'static str) -> Op {
+    Op::Unlink(v1::Unlink {
+        parent: DIRECTORY,
+        name: name.into(),
+        ..Default::default()
+    })
+}
+
+/// The reply to a command that took effect at `seq`, for a file with `nlink` names.
+fn reply(seq: u64, nlink: u32) -> v1::Response {
+    respond(response::Body::Reply(v1::Reply {
+        position: Some(v1::Position { epoch: 1, seq }),
+        attr: Some(v1::Attr {
+            ino: DIRECTORY,
+            nlink,
+            ..Default::default()
+        }),
+        ..Default::default()
+    }))
+}
+
+#[test]
+fn a_name_is_not_denied_once_a_command_names_it() {
+    let mut leases = ReadLeases::default();
+    list(&mut leases, 0, &[3], true);
+    leases.editing(&create("new"));
+    assert!(!leases.is_missing(DIRECTORY, b"new"));
+    assert!(leases.is_missing(DIRECTORY, b"other"));
+    assert_eq!(listed(&mut leases, 0, 9), None);
+}
+
+#[test]
+fn a_removed_name_is_denied_unless_a_later_command_has_made_it_again() {
+    let mut leases = ReadLeases::default();
+    list(&mut leases, 0, &[3, 4], true);
+    leases.editing(&unlink("3"));
+    assert!(!leases.is_missing(DIRECTORY, b"3"));
+    leases.edited(&unlink("3"), &reply(1, 0));
+    assert!(leases.is_missing(DIRECTORY, b"3"));
+
+    leases.editing(&unlink("4"));
+    leases.editing(&create("4"));
+    leases.edited(&create("4"), &reply(3, 1));
+    leases.edited(&unlink("4"), &reply(2, 0));
+    assert!(!leases.is_missing(DIRECTORY, b"4"));
+}
+
+#[test]
+fn a_rename_removes_its_source_only_if_that_is_certain() {
+    for (exchange, nlink, is_gone) in [(false, 1, true), (true, 1, false), (false, 2, false)] {
+        let mut leases = ReadLeases::default();
+        list(&mut leases, 0, &[3], true);
+        let rename = Op::Rename(v1::Rename {
+            parent: DIRECTORY,
+            name: "3".into(),
+            new_parent: DIRECTORY,
+            new_name: "new".into(),
+            exchange,
+            ..Default::default()
+        });
+        leases.editing(&rename);
+        leases.edited(&rename, &reply(1, nlink));
+        assert_eq!(leases.is_missing(DIRECTORY, b"3"), is_gone);
+        assert!(!leases.is_missing(DIRECTORY, b"new"));
+    }
+}
+
+#[test]
+fn a_reply_revives_no_lease_that_was_recalled() {
+    let mut leases = ReadLeases::default();
+    list(&mut leases, 0, &[3], true);
+    leases.editing(&unlink("3"));
+    assert!(leases.recall(DIRECTORY, Instant::now()));
+    leases.edited(&unlink("3"), &reply(1, 0));
+    assert!(!leases.has(DIRECTORY));
+}
