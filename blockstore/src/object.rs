@@ -12,7 +12,7 @@
 //! - [`plain`]: [`PlainBucket`], objects under their own keys, whoever wrote them; [`listing`]: their names in order
 //! - `foreign`: responses that are not the store's own
 //! - `body`: collects a response
-//! - `link`: how much the way to it holds; `flow`: what passes on it; `lanes`: how many requests
+//! - `flow`: what passes on the way to it; `lanes`: how many requests
 //! - [`fault`]: what an error of `object_store` means; [`attempts`]: when it is tried again; [`rate`]: limits
 
 mod attempts;
@@ -25,7 +25,6 @@ mod flow;
 mod foreign;
 mod http;
 mod lanes;
-mod link;
 mod listing;
 pub mod marker;
 pub mod plain;

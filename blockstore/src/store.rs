@@ -299,6 +299,7 @@ impl SegmentStore {
 
     /// As [`SegmentStore::put`], but caches nearby may take the segment instead of the bucket. Whether they did: its commit must then
     /// name it as dirty.
+    #[deprecated(note = "use `put`")]
     pub async fn put_or_hand_over(&self, segment: EncodedSegment) -> Result<bool, StoreError> {
         self.put_for_file(segment, 0).await
     }

@@ -14,6 +14,8 @@ mod attributes;
 pub mod clock;
 mod entries;
 pub mod error;
+#[doc(hidden)]
+pub mod feature;
 pub mod ids;
 pub mod inline;
 pub mod input;
@@ -22,6 +24,8 @@ pub mod limits;
 pub mod lineage;
 #[doc(hidden)]
 pub mod mirror;
+#[doc(hidden)]
+pub mod mount_table;
 #[doc(hidden)]
 pub mod names;
 pub mod packing;

@@ -59,46 +59,6 @@ pub const fn inline_charge(offset: u64, length: u64) -> u64 {
     }
 }
 
-/// From this feature version on, clients of encrypted volumes store no inline data, and root may
-/// change the mode of `/.snapshots`.
-pub const CORE_LEVEL_PRIVACY: u32 = 12;
-
-/// From this feature version on, a session can reserve space and quota, so that data whose `close`
-/// has returned is not rejected later.
-pub const CORE_LEVEL_SAFE_CLOSE: u32 = 13;
-
-/// From this feature version on, directories are also delegated on volumes with a trash, quotas,
-/// ACLs or directory tokens, small appends can be committed inline, and a volume can have a backup.
-pub const CORE_LEVEL_FAST_PATHS: u32 = 14;
-
-/// From this feature version on, inline data can be encrypted, and a batch can carry inline data.
-pub const CORE_LEVEL_SMALL_DATA: u32 = 15;
-
-/// From this feature version on, segment IDs rise with the clock, and all nodes and mirrors can use
-/// a fence store that compares ETags without their quotes.
-pub const CORE_LEVEL_REGIONS: u32 = 16;
-
-/// From this feature version on, a commit can set the mode, owner and times of its files.
-#[doc(hidden)]
-pub const CORE_LEVEL_FAST_COMMITS: u32 = 16;
-
-/// From this feature version on, a copy is made from a pinned view, and compaction joins extents.
-#[doc(hidden)]
-pub const CORE_LEVEL_VIEWS: u32 = 17;
-
-/// From this feature version on, a `Put` can publish an unnamed file and apply any umask, and an
-/// object's metadata ends with its content.
-#[doc(hidden)]
-pub const CORE_LEVEL_REPLACING: u32 = 17;
-
-/// From this feature version on, a mirror keeps the former locations of compacted data.
-#[doc(hidden)]
-pub const CORE_LEVEL_FORMER_LOCATIONS: u32 = 18;
-
-/// From this feature version on, the leader sets a volume's time back after a clock was ahead.
-#[doc(hidden)]
-pub const CORE_LEVEL_CLOCKS: u32 = 18;
-
 /// A volume's time may be this many nanoseconds ahead of the leader's clock, and then stands still
 /// until that has caught up. The margin covers the skew of synchronized nodes, and the second by
 /// which a deferred operation can advance it.
@@ -159,3 +119,14 @@ pub const LEASE_WAIT: Duration = Duration::from_secs(5);
 /// A mirror reports every second. One that is silent for this long may have been promoted by force,
 /// so the other regions start to check for that. An election at the mirror takes less time.
 pub const MIRROR_SILENT_AFTER: Duration = Duration::from_secs(10);
+
+crate::feature_constants! {
+    CORE_LEVEL_PRIVACY = NoPlaintextInline
+    CORE_LEVEL_SAFE_CLOSE = Reservations
+    CORE_LEVEL_FAST_PATHS = DelegationTerms
+    CORE_LEVEL_SMALL_DATA = EncryptedInline
+    CORE_LEVEL_REGIONS = ClockSegmentIds
+    #[doc(hidden)] CORE_LEVEL_FAST_COMMITS = BufferedAttributes
+    #[doc(hidden)] CORE_LEVEL_VIEWS = PinnedViews
+    #[doc(hidden)] CORE_LEVEL_REPLACING = AtomicReplace
+}

@@ -255,9 +255,10 @@ impl Bucket {
         boxed(self.downloads.stream(self.reach.named(name), range, take)).await
     }
 
-    /// Bytes that are under way when the link to the bucket is used to the full, as far as reads have shown.
+    /// Always `None`.
+    #[deprecated(note = "read-ahead sizes its window by itself, so the link is no longer measured")]
     pub fn link_holds(&self) -> Option<u64> {
-        self.requests.link_holds()
+        None
     }
 
     /// Deletes an object; one that does not exist is deleted already.

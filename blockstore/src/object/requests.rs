@@ -18,7 +18,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use heliofs_proto::v1::StorageConfig;
 use object_store::path::Path;
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub(super) use self::client::{Client, Object, Target};
@@ -27,7 +26,6 @@ pub(super) use self::pages::Cursor;
 pub(super) use self::writes::Put;
 use super::attempts::Patience;
 use super::fault::as_error;
-use super::link::Link;
 use crate::metrics::Metrics;
 use crate::{StoreError, StoreOptions};
 
@@ -45,7 +43,6 @@ pub(super) fn boxed<'a, T>(
 pub(super) struct Requests {
     patience: Patience,
     hedge_after: Option<Duration>,
-    link: Mutex<Link>,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -60,7 +57,6 @@ impl Requests {
         Self {
             patience: Patience::new(options),
             hedge_after: options.hedge_after,
-            link: Mutex::default(),
             metrics,
         }
     }
@@ -73,11 +69,6 @@ impl Requests {
     /// The bytes of finished uploads, and those sent so far of the uploads in progress.
     pub(super) fn taken_bytes(&self) -> u64 {
         self.metrics.put_bytes.get() + self.patience.under_way.bytes()
-    }
-
-    /// The bandwidth-delay product in bytes, as far as reads have shown it.
-    pub(super) fn link_holds(&self) -> Option<u64> {
-        self.link.lock().holds()
     }
 
     /// Waits for one of `turns` for as long as the requests ahead make progress.

@@ -8,7 +8,9 @@ use nix::fcntl::{OFlag, open};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::stat::Mode;
 
-use super::table::{MountInfo, mounted_at};
+use heliofs_proto::mount_table::MountInfo;
+
+use super::table::mounted_at;
 
 /// What is mounted at a place, whichever process serves it.
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 
 mod commands;
 mod environment;
+mod features;
 mod mount_options;
 mod pages;
 

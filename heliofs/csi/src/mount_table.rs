@@ -1,61 +1,29 @@
 //! Reads the kernel's mount table, and tells whether a FUSE mount still has its process.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
+use heliofs_proto::mount_table::{self, MountInfo};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::statvfs::{Statvfs, statvfs};
-use procfs_core::process::MountInfo;
 
 use crate::status::{Outcome, internal};
 
 /// How long to wait for a mount's response. It may be waiting for the cluster or for its restart.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) struct Entry {
-    pub(crate) mount_point: PathBuf,
-    /// Bind mounts have the device of their source.
-    pub(crate) device: String,
-    pub(crate) is_heliofs: bool,
-    pub(crate) read_only: bool,
-}
-
-pub(crate) struct MountTable(pub(crate) Vec<Entry>);
+pub(crate) struct MountTable(pub(crate) Vec<MountInfo>);
 
 impl MountTable {
-    /// The kernel produces the table page by page, and since Linux 5.8 it skips no entry that stays
-    /// mounted meanwhile.
     pub(crate) fn read() -> Outcome<Self> {
-        let text =
-            std::fs::read("/proc/self/mountinfo").map_err(internal("read the mount table"))?;
-        // Paths of requests are UTF-8, so only the lines of unrelated mounts are changed or lost.
-        let text = String::from_utf8_lossy(&text);
-        let entries = text.lines().filter_map(|line| {
-            let info = MountInfo::from_line(line).ok()?;
-            let escapes = [
-                ("\\040", " "),
-                ("\\011", "\t"),
-                ("\\012", "\n"),
-                ("\\134", "\\"),
-            ];
-            let path = info.mount_point.to_str()?.to_owned();
-            let path = escapes
-                .iter()
-                .fold(path, |path, (from, to)| path.replace(from, to));
-            Some(Entry {
-                mount_point: path.into(),
-                is_heliofs: info.fs_type == "fuse.heliofs",
-                read_only: info.mount_options.contains_key("ro"),
-                device: info.majmin,
-            })
-        });
-        Ok(Self(entries.collect()))
+        Ok(Self(
+            mount_table::read().map_err(internal("read the mount table"))?,
+        ))
     }
 
-    /// The topmost mount at `path`.
-    pub(crate) fn at(&self, path: &Path) -> Option<&Entry> {
-        self.0.iter().rfind(|entry| entry.mount_point == path)
+    pub(crate) fn at(&self, path: &Path) -> Option<&MountInfo> {
+        mount_table::topmost(&self.0, path)
     }
 }
 

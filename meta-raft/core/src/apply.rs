@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Epoch, Position, SegmentId, SessionId, UnixNanos, VolumeId};
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1::{self, command::Op};
@@ -83,7 +84,7 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
     }
     head.time = UnixNanos(command.time_after(head.time.0, stamp.time.0));
     if let Some(Op::Batch(batch)) = &command.op
-        && level >= limits::CORE_LEVEL_BATCHES
+        && level >= Feature::Batches.version()
     {
         // What a program was told stays true, as long as its machine's clock is about right.
         let most = stamp.time.0.saturating_add(limits::CHANGE_AHEAD_MAX);

@@ -16,7 +16,7 @@ use crate::txn::Txn;
 use crate::view::{Overlay, View};
 
 /// The feature version from which these records exist.
-pub const CORE_LEVEL: u32 = crate::limits::CORE_LEVEL_SMALL_DATA;
+pub const CORE_LEVEL: u32 = heliofs_proto::feature::Feature::SessionClaims.version();
 
 /// Records of each kind that one `SessionEnd` removes, beside the session's replies.
 const REMOVED_PER_END: usize = 150;

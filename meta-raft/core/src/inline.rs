@@ -11,12 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::inline::encrypted_charge;
-use heliofs_proto::limits::{
-    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SMALL_DATA, INLINE_VOLUME_CHARGE_MAX, inline_charge,
-    inline_file_charge_max,
-};
+use heliofs_proto::limits::{INLINE_VOLUME_CHARGE_MAX, inline_charge, inline_file_charge_max};
 use heliofs_proto::v1::StoredRecord;
 
 use crate::change::Corruption;
@@ -52,7 +50,7 @@ pub(crate) fn update<V: View>(
     txn: &mut Txn<V>,
     places: &BTreeSet<(Ino, u64)>,
 ) -> Result<(), Corruption> {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+    if !txn.has(Feature::InlineWrites) {
         return Ok(());
     }
     let volume = txn.volume;
@@ -96,7 +94,7 @@ pub(crate) fn limit_commit<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<()> {
 pub(crate) fn limit_copy<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<()> {
     if txn.caller.snapshot {
         Ok(())
-    } else if txn.core_level >= CORE_LEVEL_SMALL_DATA {
+    } else if txn.has(Feature::EncryptedInline) {
         // Batches and cuts can take a file over any limit, and it must remain possible to clone it.
         limit_volume(txn, COPY_CHARGE_MAX)
     } else {
@@ -146,7 +144,7 @@ impl Rebuild {
         match (Tag::of(key), keys::number(key, 0).map(Ino)) {
             (Some(Tag::Settings), _) => {
                 let settings = SettingsRecord::decode(key, value)?.0;
-                self.is_indexed = settings.core_level >= CORE_LEVEL_FAST_PATHS;
+                self.is_indexed = settings.has(Feature::InlineWrites);
             }
             (Some(Tag::Extent), Some(ino)) if self.is_indexed => {
                 let offset = offset_of(key)?;

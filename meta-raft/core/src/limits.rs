@@ -2,12 +2,10 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The highest behaviour that this build can apply. A volume's `core_level` is raised only by a logged command.
-pub const CORE_LEVEL_MAX: u32 = 18;
+use heliofs_proto::feature::Feature;
 
-/// From this feature version on, snapshots share unchanged files, and directories are copied in bulk.
-#[doc(hidden)]
-pub const CORE_LEVEL_SHARED_FILES: u32 = 18;
+/// The highest behaviour that this build can apply. A volume's `core_level` is raised only by a logged command.
+pub const CORE_LEVEL_MAX: u32 = Feature::ALL[Feature::ALL.len() - 1].0.version();
 
 /// What [`core_level_known`] answers.
 static KNOWN: AtomicU32 = AtomicU32::new(CORE_LEVEL_MAX);
@@ -22,38 +20,6 @@ pub fn core_level_known() -> u32 {
 pub fn pretend_core_level(level: u32) {
     KNOWN.store(level.min(CORE_LEVEL_MAX), Ordering::Relaxed);
 }
-
-/// From this level on there are quotas and snapshots.
-pub const CORE_LEVEL_QUOTAS: u32 = 2;
-
-/// From this level on a commit can depend on what the file's content is.
-pub const CORE_LEVEL_CONDITIONS: u32 = 3;
-
-/// From this level on a command that overwrites is measured by what it leaves, also where what it overwrites is removed later;
-/// and chains of quotas are bounded from below, too.
-pub const CORE_LEVEL_GROWTH: u32 = 4;
-
-/// From this level on sessions reserve inode numbers, and commands may be batches of changes that were answered before.
-pub const CORE_LEVEL_BATCHES: u32 = 5;
-
-/// From this level on access times can follow reads without a change of ctime.
-pub const CORE_LEVEL_READS: u32 = 6;
-
-/// From this level on the trash finds another name for what is removed when root has put something where it would be.
-pub const CORE_LEVEL_TRASH: u32 = 7;
-
-/// From this level on there are enclosures.
-pub const CORE_LEVEL_ENCLOSURES: u32 = 8;
-
-/// From this level on files are put whole.
-pub const CORE_LEVEL_OBJECTS: u32 = 9;
-
-/// From this level on inodes say who changed them last, and a change that was answered ahead never covers one that its mount missed.
-pub const CORE_LEVEL_VERSIONS: u32 = 10;
-
-/// From this level on inodes have holders, and a mount is the same in all its sessions: its own changes are never in its way, and none
-/// takes effect twice.
-pub const CORE_LEVEL_MOUNTS: u32 = 11;
 
 pub use heliofs_proto::limits::{
     CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SAFE_CLOSE, CORE_LEVEL_SMALL_DATA,
@@ -169,3 +135,16 @@ pub const IN_PLACE_RECORDS_MAX: usize = 900;
 
 /// Stored extents that one read or step looks at, live or dead, before it answers with what it has.
 pub const EXTENTS_EXAMINED_MAX: usize = 16384;
+
+heliofs_proto::feature_constants! {
+    CORE_LEVEL_QUOTAS = Quotas
+    CORE_LEVEL_CONDITIONS = ConditionalCommits
+    CORE_LEVEL_GROWTH = NetGrowth
+    CORE_LEVEL_BATCHES = Batches
+    CORE_LEVEL_READS = AccessTimes
+    CORE_LEVEL_TRASH = TrashRenaming
+    CORE_LEVEL_ENCLOSURES = DirectoryTokens
+    CORE_LEVEL_OBJECTS = Objects
+    CORE_LEVEL_VERSIONS = ConflictChecks
+    CORE_LEVEL_MOUNTS = WriteDelegations
+}

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{
     Epoch, Ino, MountId, Position, SegmentId, SessionId, UnixNanos, VolumeId,
 };
 use heliofs_proto::v1;
 
 use crate::change::{Change, Corruption, Touched};
-use crate::limits::{CORE_LEVEL_MOUNTS, CORE_LEVEL_VERSIONS};
 use crate::ops::charge::Charges;
 use crate::ops::dir::COOKIE_FIRST;
 use crate::records::{
@@ -86,6 +86,13 @@ pub(crate) struct Effects {
     pub(crate) touched: Vec<Touched>,
 }
 
+impl<V> Txn<V> {
+    /// Whether the volume had `feature` when the command began.
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.core_level >= feature.version()
+    }
+}
+
 impl<V: View> Txn<V> {
     pub(crate) fn new(view: V, command: &v1::Command, head: &HeadRecord, core_level: u32) -> Self {
         Self {
@@ -93,7 +100,7 @@ impl<V: View> Txn<V> {
             volume: VolumeId(command.volume),
             position: head.position,
             time: head.time,
-            mount: (core_level >= CORE_LEVEL_MOUNTS && command.mount != 0)
+            mount: (core_level >= Feature::MountIds.version() && command.mount != 0)
                 .then_some(MountId(command.mount)),
             core_level,
             session: SessionId(command.session),
@@ -112,7 +119,7 @@ impl<V: View> Txn<V> {
             self.overlay
                 .set(keys::counters(self.volume), Some(counters.encode()))?;
         }
-        if self.core_level >= claims::CORE_LEVEL {
+        if self.has(Feature::SessionClaims) {
             claims::index_delegations(&mut self.overlay, self.volume)?;
             let orphan = OrphanRecord { since: self.time };
             claims::date_orphans(&mut self.overlay, self.volume, &orphan)?;
@@ -251,7 +258,7 @@ impl<V: View> Txn<V> {
     }
 
     fn heeds_holds(&self) -> bool {
-        self.session != SessionId::SYSTEM && self.core_level >= CORE_LEVEL_MOUNTS
+        self.session != SessionId::SYSTEM && self.has(Feature::MountIds)
     }
 
     /// Reads an inode on which the command's outcome depends.
@@ -302,14 +309,14 @@ impl<V: View> Txn<V> {
 
     /// This command changes what `version` is of.
     pub(crate) fn advance(&self, version: &mut Version) {
-        if self.core_level >= CORE_LEVEL_VERSIONS {
+        if self.has(Feature::ConflictChecks) {
             *version = version.next(self.author(), self.position.seq);
         }
     }
 
     /// The version of an inode's content, as the volume's core level has it.
     pub(crate) fn content_version(&self, inode: &InodeRecord) -> Version {
-        match self.core_level >= CORE_LEVEL_MOUNTS {
+        match self.has(Feature::MountIds) {
             true => inode.content_version(),
             false => inode.version,
         }

@@ -7,9 +7,9 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
-use meta_core::limits::CORE_LEVEL_MOUNTS;
 
 use self::locking::Locks;
 use crate::Pinned;
@@ -200,8 +200,8 @@ impl VolumeState {
     /// The volume has these settings.
     pub fn saw_settings(&mut self, settings: Option<v1::VolumeSettings>) {
         let level = settings.map_or(0, |it| it.core_level);
-        self.delegations.is_supported |= level >= CORE_LEVEL_MOUNTS;
-        self.knows_claims |= level >= meta_core::claims::CORE_LEVEL;
+        self.delegations.is_supported |= level >= Feature::WriteDelegations.version();
+        self.knows_claims |= level >= Feature::SessionClaims.version();
     }
 
     /// Whether there is such a session.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::packing::{self, Packer};
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, changelog_server::Changelog};
@@ -234,7 +234,7 @@ fn copy(
     let retention = match state.retention_with_slots(volume) {
         // Earlier feature versions cannot store it.
         Ok(retention) => Some(retention)
-            .filter(|it| level >= CORE_LEVEL_FAST_PATHS && *it != v1::Retention::default()),
+            .filter(|it| level >= Feature::Backups.version() && *it != v1::Retention::default()),
         Err(found) => return corrupt(found),
     };
     let inodes = counters.map_or(0, |counters| counters.used_inodes);

@@ -2,18 +2,17 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{Attributes, GetOptions, GetRange, GetResult, ObjectMeta};
-use parking_lot::Mutex;
 
 use super::{Object, Pending, Requests, Target, temporary};
 use crate::StoreError;
+use crate::object::body;
 use crate::object::fault::{Fault, as_error, classify};
 use crate::object::foreign::{self, Expiration, OfObject};
-use crate::object::{body, link::Link};
 
 /// A slow request is hedged one second later for this many bytes of its length.
 const HEDGE_BYTES_PER_SECOND: u64 = 4 << 20;
@@ -64,7 +63,7 @@ impl Requests {
         range: Option<GetRange>,
         length: u64,
     ) -> Result<Option<Content>, StoreError> {
-        let mut first = std::pin::pin!(get_once(target.locate(), range.clone(), &self.link));
+        let mut first = std::pin::pin!(get_once(target.locate(), range.clone()));
         let Some(after) = self.hedge_after else {
             return first.await;
         };
@@ -77,7 +76,7 @@ impl Requests {
             return first.await;
         }
         metrics.hedged_gets.inc();
-        let mut second = std::pin::pin!(get_once(target.locate(), range, &self.link));
+        let mut second = std::pin::pin!(get_once(target.locate(), range));
         tokio::select! {
             found = &mut first => if found.is_ok() { found } else { second.await },
             found = &mut second => if found.is_ok() { found } else { first.await },
@@ -174,22 +173,15 @@ fn check_length(object: &Object, received: u64, promised: &Range<u64>) -> Result
     Err(temporary("get", &object.path, &detail))
 }
 
-async fn get_once(
-    object: Object,
-    range: Option<GetRange>,
-    link: &Mutex<Link>,
-) -> Result<Option<Content>, StoreError> {
-    let mut sent = Sent::now(link);
+async fn get_once(object: Object, range: Option<GetRange>) -> Result<Option<Content>, StoreError> {
     let Some(found) = open(&object, range).await? else {
         return Ok(None);
     };
-    link.lock().answered(sent.at.elapsed());
     let (meta, promised) = (found.meta.clone(), found.range.clone());
     let attributes = found.attributes.clone();
     let bytes = body::collect(found).await;
     let bytes = bytes.map_err(|error| as_error("get", object.path.as_ref(), error))?;
-    sent.bytes = bytes.len() as u64;
-    check_length(&object, sent.bytes, &promised)?;
+    check_length(&object, bytes.len() as u64, &promised)?;
     Ok(Some(Content {
         bytes,
         meta,
@@ -219,25 +211,4 @@ async fn stream_once(
         take(object_bytes, piece);
     }
     check_length(&object, next.load(Ordering::Relaxed) - start, &promised)
-}
-
-/// Measures one request for the [`Link`]. An abandoned request counts with no bytes.
-struct Sent<'a> {
-    link: &'a Mutex<Link>,
-    at: Instant,
-    bytes: u64,
-}
-
-impl<'a> Sent<'a> {
-    fn now(link: &'a Mutex<Link>) -> Self {
-        let at = Instant::now();
-        link.lock().begin(at);
-        Self { link, at, bytes: 0 }
-    }
-}
-
-impl Drop for Sent<'_> {
-    fn drop(&mut self) {
-        self.link.lock().end(self.at, Instant::now(), self.bytes);
-    }
 }

@@ -508,6 +508,7 @@ impl State {
     }
 
     /// Nothing is under way: all before the first change that waits has its outcome.
+    #[deprecated(note = "`took_effect` and `refused_from` finish what was sent")]
     pub fn settle_before_queue(&mut self) {
         self.queue.finish_sent();
     }
@@ -534,6 +535,7 @@ impl State {
     }
 
     /// Like [`State::failure`], but the error counts as reported.
+    #[deprecated(note = "use `Fs::sync` or `Fs::sync_dir`")]
     pub fn failure_once(&mut self, ino: u64) -> Option<Errno> {
         self.ledger.report(ino, &[Flag::Flush]).err()
     }

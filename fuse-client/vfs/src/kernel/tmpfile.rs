@@ -1,8 +1,8 @@
 //! O_TMPFILE: files that are created without a name, and may get one from `linkat`.
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::CORE_LEVEL_SAFE_CLOSE;
 use heliofs_proto::v1::{self, FileKind};
 
 use super::Kernel;
@@ -26,7 +26,7 @@ impl Kernel {
         if !self
             .data
             .inline
-            .reaches_feature_version(CORE_LEVEL_SAFE_CLOSE)
+            .reaches_feature_version(Feature::UnnamedFiles)
             .await?
         {
             return Err(Errno::NOTSUP);

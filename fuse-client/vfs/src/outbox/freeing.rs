@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::error::FsError;
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::v1::{self, command::Op};
 use meta_client::ClientError;
 
@@ -82,7 +82,9 @@ impl Outbox {
         let session = self.cx.session();
         let level = session.welcome().settings.unwrap_or_default().core_level;
         // An older cluster would take the request for one that returns all reserved bytes.
-        if ![Errno::DQUOT, Errno::NOSPC].contains(&errno) || level < CORE_LEVEL_FAST_PATHS {
+        if ![Errno::DQUOT, Errno::NOSPC].contains(&errno)
+            || level < Feature::DelegationTerms.version()
+        {
             return false;
         }
         if let Some((directory, _)) = self.cx.coherence.cache.attr(parent)

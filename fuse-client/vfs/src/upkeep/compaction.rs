@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Position;
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::{self, maintain::Ask, maintained::Answer};
 use meta_client::Session;
 use tokio::time::sleep;
@@ -270,7 +270,7 @@ impl Upkeep {
         let is_indexed = self
             .data
             .inline
-            .reaches_feature_version(CORE_LEVEL_FAST_PATHS);
+            .reaches_feature_version(Feature::InlineWrites);
         if is_indexed.await == Ok(true)
             && let Err(error) = compactor.move_all_inline().await
         {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::CORE_LEVEL_FAST_COMMITS;
 
 use super::Upkeep;
 
@@ -20,7 +20,7 @@ impl Upkeep {
         self.await_inline_encryption().await;
         let inline = &self.data.inline;
         while inline
-            .reaches_feature_version(CORE_LEVEL_FAST_COMMITS)
+            .reaches_feature_version(Feature::BufferedAttributes)
             .await
             != Ok(true)
         {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::error::FsError;
-use heliofs_proto::limits::CORE_LEVEL_FAST_COMMITS;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::v1::{self, SpaceLimits};
 use meta_client::ClientError;
 
@@ -16,7 +16,8 @@ use crate::write::Data;
 impl Data {
     /// This mount has created the file and has it open.
     pub(crate) fn created(&self, inode: &Inode) {
-        if self.cx.buffers_attributes() && self.inline.has_feature_version(CORE_LEVEL_FAST_COMMITS)
+        if self.cx.buffers_attributes()
+            && self.inline.has_feature_version(Feature::BufferedAttributes)
         {
             inode.state().data.created();
         }

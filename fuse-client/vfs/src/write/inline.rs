@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
-use heliofs_proto::limits::{
-    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, CORE_LEVEL_SMALL_DATA, INLINE_BYTES_MAX,
-};
+use heliofs_proto::limits::INLINE_BYTES_MAX;
 
 use parking_lot::Mutex;
 
@@ -71,15 +70,15 @@ impl InlinePolicy {
     /// Whether the volume takes inline data that moves to the bucket later.
     pub(crate) fn has_small_data(&self) -> bool {
         self.has_feature_version(if self.is_encrypted {
-            CORE_LEVEL_SMALL_DATA
+            Feature::EncryptedInline
         } else {
-            CORE_LEVEL_FAST_PATHS
+            Feature::InlineWrites
         })
     }
 
-    /// Whether the volume is known to have feature version `wanted`.
-    pub(crate) fn has_feature_version(&self, wanted: u32) -> bool {
-        self.feature_version.load(Ordering::Relaxed) >= wanted
+    /// Whether the volume is known to have `wanted`.
+    pub(crate) fn has_feature_version(&self, wanted: Feature) -> bool {
+        self.feature_version.load(Ordering::Relaxed) >= wanted.version()
     }
 
     /// The size of the largest file that stays inline for good, in bytes.
@@ -92,15 +91,15 @@ impl InlinePolicy {
 
     /// Whether the volume is encrypted, but its feature version still keeps small files inline.
     pub(crate) fn awaits_inline_encryption(&self) -> bool {
-        self.is_encrypted && self.feature_version.load(Ordering::Relaxed) < CORE_LEVEL_PRIVACY
+        self.is_encrypted && !self.has_feature_version(Feature::NoPlaintextInline)
     }
 
-    /// Whether the volume has feature version `wanted`. Asks the cluster unless that is known.
-    pub(crate) async fn reaches_feature_version(&self, wanted: u32) -> FsResult<bool> {
-        if self.feature_version.load(Ordering::Relaxed) < wanted {
+    /// Whether the volume has `wanted`. Asks the cluster unless that is known.
+    pub(crate) async fn reaches_feature_version(&self, wanted: Feature) -> FsResult<bool> {
+        if !self.has_feature_version(wanted) {
             self.saw_feature_version(self.cx.session().stat_fs(Ino(0)).await?.core_level);
         }
-        Ok(self.feature_version.load(Ordering::Relaxed) >= wanted)
+        Ok(self.has_feature_version(wanted))
     }
 
     /// Records the volume's feature version. Older nodes report 0, and the version never falls.

@@ -9,7 +9,7 @@ mod schedule;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -61,8 +61,8 @@ impl Mover {
     /// Notes the extents of a commit that the cluster has applied.
     pub(crate) fn committed(&self, ino: u64, extents: &[v1::Extent]) {
         let mut schedule = self.schedule.lock();
-        if self.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) {
-            schedule.feature_version = CORE_LEVEL_SMALL_DATA;
+        if self.inline.has_feature_version(Feature::KeptInline) {
+            schedule.feature_version = Feature::KeptInline.version();
         }
         if schedule.committed(ino, extents, Instant::now()) {
             self.changed.notify_one();

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use blockstore::{KeyOpener, SegmentStore, StoreOptions};
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::SegmentState;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
@@ -133,7 +133,7 @@ async fn all(
     live_percent: u32,
     progress: &dyn Progress,
 ) -> Result<Compacted> {
-    let mut total = match compactor.session.settings().core_level >= CORE_LEVEL_FAST_PATHS {
+    let mut total = match compactor.session.settings().has(Feature::InlineWrites) {
         true => compactor.move_all_inline().await.map_err(Error::new)?,
         false => Compacted::default(),
     };

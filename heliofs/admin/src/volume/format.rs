@@ -6,7 +6,7 @@ use blockstore::object::backend::{layout, writing};
 use blockstore::object::create_bucket;
 use blockstore::object::s3::{S3Place, keeps_deleted};
 use blockstore::{Bucket, KeyOpener, StoreError, VolumeKey};
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::v1::{
     BackupSettings, BucketCredentials, StorageConfig, Volume, VolumeCreate, VolumeSettings,
 };
@@ -25,7 +25,7 @@ use crate::volume::storage::{
 use crate::volume::{ReadOnlyCredentials, VolumeInfo, deployment};
 
 /// Of new volumes, unless the leader raises it: what the last release knows, so that its mirrors follow them.
-const CORE_LEVEL_NEW: u32 = 7;
+const FIRST_VERSION: u32 = Feature::TrashRenaming.version();
 
 /// Segments below this cost more requests than bytes, above it more memory than they save.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=64 << 20;
@@ -178,7 +178,7 @@ async fn make(
     };
     let mut settings = VolumeSettings {
         // Nodes of older builds would stop at a level that they do not know.
-        core_level: CORE_LEVEL_NEW.min(cluster.core_level_of_all().await),
+        core_level: FIRST_VERSION.min(cluster.core_level_of_all().await),
         capacity_bytes_max: options.capacity_bytes,
         inodes_max: options.inodes,
         trash_days: options.trash_days,
@@ -192,7 +192,7 @@ async fn make(
     WriteSettings::expect_supported(cluster, &place).await?;
     if writing::is_set(&place) {
         // A mirror that would drop the settings cannot follow such a volume.
-        settings.core_level = CORE_LEVEL_FAST_PATHS;
+        settings.core_level = Feature::StoreOptions.version();
     }
     let reader = options.read_only_credentials.as_ref();
     let reader = reader.map(|reader| reader.resolve(&place)).transpose()?;

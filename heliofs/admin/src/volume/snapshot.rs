@@ -9,12 +9,12 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, Attr, FileKind, FsError, command::Op};
 use heliofs_sdk::internal::{Target, VolumePath};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
-use meta_core::limits::CORE_LEVEL_QUOTAS;
 use serde::Serialize;
 
 use self::layout::{DIRECTORY, Marks, ROTATED, SOURCE};
@@ -175,7 +175,7 @@ async fn take(
 
 /// The path of a directory of which a snapshot can be taken.
 async fn source(session: &Session, inside: &Path) -> Result<VolumePath> {
-    if session.welcome().settings.unwrap_or_default().core_level < CORE_LEVEL_QUOTAS {
+    if session.welcome().settings.unwrap_or_default().core_level < Feature::Quotas.version() {
         return Err(Error::new("the volume's feature version does not support snapshots").hint(
             "once all metadata nodes and mirrors run this release, run `heliofs config META-URL --core-level 2`",
         ));

@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use fuse_client::Fs;
 use heliofs_admin::volume::paths;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::UpdateVolumeRequest;
 use heliofs_proxy::door::{self, Line, Observer};
@@ -21,7 +22,6 @@ use heliofs_proxy::s3;
 use heliofs_proxy::swift::Swift;
 use heliofs_sdk::internal::health;
 use meta_client::Session;
-use meta_core::limits::CORE_LEVEL_OBJECTS;
 use meta_transport::accept::Accepted;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -230,6 +230,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
 
 /// A gateway that starts at a mirror can raise the feature version only after a promotion.
 async fn raise_level_once_writable(fs: Arc<Fs>) {
+    let needed = Feature::Objects.version();
     loop {
         let session = fs.session();
         let welcome = session.welcome();
@@ -239,7 +240,7 @@ async fn raise_level_once_writable(fs: Arc<Fs>) {
             };
             tracing::error!(
                 why = failure.message(),
-                "uploads fail until you run `heliofs config --core-level {CORE_LEVEL_OBJECTS}`"
+                "uploads fail until you run `heliofs config --core-level {needed}`"
             );
         }
         health::reconnected(|| Some(fs.session()), &welcome).await;
@@ -248,27 +249,28 @@ async fn raise_level_once_writable(fs: Arc<Fs>) {
 
 /// Lets the volume have objects, if nobody is left behind by that.
 async fn raise_level(session: &Session) -> Outcome {
+    let needed = Feature::Objects.version();
     let target = session.region();
     let mut settings = session.settings();
-    if settings.core_level >= CORE_LEVEL_OBJECTS {
+    if settings.has(Feature::Objects) {
         return Ok(());
     }
     let by_hand = format!(
-        "heliofs config helio://{}/{} --core-level {CORE_LEVEL_OBJECTS}",
+        "heliofs config helio://{}/{} --core-level {needed}",
         target.cluster.peers().join(","),
         target.volume
     );
     let known = target.cluster.core_level_of_all().await;
-    if known < CORE_LEVEL_OBJECTS {
+    if known < needed {
         return Err(Failure::new(format!(
-            "not all metadata nodes support objects (feature version {CORE_LEVEL_OBJECTS}), or one does not respond"
+            "not all metadata nodes support objects (feature version {needed}), or one does not respond"
         ))
         .hint("upgrade or start them first"));
     }
     let slots = target.cluster.list_slots(Some(&target.volume)).await;
     if !slots.as_ref().is_ok_and(Vec::is_empty) {
         return Err(Failure::new(format!(
-            "the volume has feature version {}, and objects need {CORE_LEVEL_OBJECTS}",
+            "the volume has feature version {}, and objects need {needed}",
             settings.core_level
         ))
         .hint(format!(
@@ -277,10 +279,10 @@ async fn raise_level(session: &Session) -> Outcome {
     }
     tracing::info!(
         from = settings.core_level,
-        to = CORE_LEVEL_OBJECTS,
+        to = needed,
         "raising the volume's feature version"
     );
-    settings.core_level = CORE_LEVEL_OBJECTS;
+    settings.core_level = needed;
     let update = UpdateVolumeRequest {
         name: target.volume.clone(),
         settings: Some(settings),

@@ -127,10 +127,45 @@ const MOVED_TARGETS: [(&str, &str); 3] = [
     ("heliofs_proxy", "heliofs_gateway"),
 ];
 
+/// The folders of `heliofs_vfs`, and the modules that have moved there from its top level.
+const VFS_FOLDERS: [(&str, &str); 5] = [
+    ("cache", "coherence invalidation meta_cache notices"),
+    ("file", "buffer inode unflushed"),
+    ("recovery", "handoff ledger log losses staging"),
+    ("upkeep", "compact"),
+    ("fs", "adapter"),
+];
+
+/// Its other modules that have moved, each with one that has some of its code now.
+const VFS_MODULES: [(&str, &str); 9] = [
+    ("data", "read"),
+    ("data", "write"),
+    ("data::read", "read"),
+    ("data::write", "write"),
+    ("data::storage", "context::storage"),
+    ("data::write::inherited", "recovery::inherited"),
+    ("data::write::resume", "recovery::resume"),
+    ("data::write::stage", "deferral::staging"),
+    ("outbox", "deferral"),
+];
+
 /// Extends a filter that was written for an earlier release to the code that has moved.
 fn with_moved_targets(filter: &str) -> String {
+    let crates = MOVED_TARGETS.map(|(old, new)| (old.to_owned(), new.to_owned()));
+    let in_folders = VFS_FOLDERS.iter().flat_map(|(folder, modules)| {
+        modules
+            .split(' ')
+            .map(move |it| (it, format!("{folder}::{it}")))
+    });
+    let others = VFS_MODULES.map(|(old, new)| (old, new.to_owned()));
+    let modules = (in_folders.chain(others))
+        .map(|(old, new)| (format!("heliofs_vfs::{old}"), format!("heliofs_vfs::{new}")));
+    with_moves(&with_moves(filter, &crates), &Vec::from_iter(modules))
+}
+
+fn with_moves(filter: &str, moves: &[(String, String)]) -> String {
     let moved = filter.split(',').flat_map(|directive| {
-        MOVED_TARGETS.iter().filter_map(move |(old, new)| {
+        moves.iter().filter_map(move |(old, new)| {
             Some(format!("{new}{},", directive.trim().strip_prefix(old)?))
         })
     });
@@ -211,7 +246,12 @@ mod tests {
         assert_eq!(with_moved_targets("info"), "info");
         assert_eq!(
             with_moved_targets("fuse_client::data=debug,heliofs_proxy"),
-            "heliofs_vfs::data=debug,heliofs_cache,heliofs_gateway,fuse_client::data=debug,heliofs_proxy"
+            "heliofs_vfs::read=debug,heliofs_vfs::write=debug,heliofs_vfs::data=debug,\
+             heliofs_cache,heliofs_gateway,fuse_client::data=debug,heliofs_proxy"
+        );
+        assert_eq!(
+            with_moved_targets("heliofs_vfs::coherence::view=trace"),
+            "heliofs_vfs::cache::coherence::view=trace,heliofs_vfs::coherence::view=trace"
         );
     }
 }

@@ -59,9 +59,9 @@ impl Publisher {
         let table = MountTable::read()?;
         if let Some(entry) = table.at(&wanted.target) {
             // The kubelet repeats the call while a pod runs, with the current secrets.
-            if !entry.is_heliofs || !is_dead(&wanted.target).await {
+            if entry.volume().is_none() || !is_dead(&wanted.target).await {
                 let name = self.source(&table, &wanted.handle, &wanted.target)?;
-                let name = name.filter(|_| entry.read_only == wanted.usage.read_only);
+                let name = name.filter(|_| entry.is_read_only == wanted.usage.read_only);
                 let Some(name) = name else {
                     return Err(Status::already_exists(format!(
                         "{} is already mounted with another volume or access mode",
@@ -156,7 +156,7 @@ impl Publisher {
             // The source may be gone, so it is enough that it is not another volume's.
             let (mut others, prefix) = (self.state.names()?, fingerprint(handle));
             others.retain(|name| !name.starts_with(&prefix));
-            if !entry.is_heliofs || self.bound(&table, others, target).is_some() {
+            if entry.volume().is_none() || self.bound(&table, others, target).is_some() {
                 return Err(Status::failed_precondition(format!(
                     "something other than {handle} is mounted at {}",
                     target.display()
@@ -220,7 +220,7 @@ impl Publisher {
 fn bind(source: &Path, target: &Path) -> Outcome {
     let table = MountTable::read()?;
     // Without mount propagation, the pod would write to the node's disk.
-    if !table.at(source).is_some_and(|entry| entry.is_heliofs) {
+    if table.at(source).is_none_or(|it| it.volume().is_none()) {
         return Err(Status::internal(
             "the mounter's mount is not visible to the node plugin: both need the state directory \
              with bidirectional mount propagation",

@@ -5,7 +5,7 @@
 //! Nothing can be overtaken, because the library defers no operations.
 
 use bytes::Bytes;
-use heliofs_proto::limits::CORE_LEVEL_REPLACING;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::names::REPLACE_PREFIX;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use heliofs_vfs::fs::attr::AttrChange;
@@ -28,7 +28,7 @@ pub(crate) fn aim(directory: u64, name: &[u8], exclusive: bool) -> v1::Put {
 /// Publishes the unnamed file `ino`, whose data is committed, where `put` aims.
 pub(crate) async fn unnamed(cx: &Context, ino: u64, put: v1::Put) -> FsResult<()> {
     cx.fs.kernel_side().prepare_link(ino)?;
-    if cx.fs.session().settings().core_level < CORE_LEVEL_REPLACING {
+    if !cx.fs.session().settings().has(Feature::AtomicReplace) {
         return Box::pin(by_temporary_name(cx, ino, put)).await;
     }
     let put = v1::Put {

@@ -1,8 +1,9 @@
 //! Publishes a small file with one `Put` command. An unnamed file takes three or four.
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_REPLACING, PUT_NAMES_MAX};
+use heliofs_proto::limits::PUT_NAMES_MAX;
 use heliofs_proto::v1::{self, FileKind, FsError};
 use heliofs_vfs::{Errno, FsResult};
 
@@ -38,9 +39,9 @@ pub(super) fn is_available(cx: &Context) -> bool {
     let welcome = session.welcome();
     let is_read_only = cx.is_read_only || welcome.read_only || welcome.mirror;
     let needed = if cx.umask == UMASK {
-        CORE_LEVEL_FAST_PATHS
+        Feature::ObjectUploads.version()
     } else {
-        CORE_LEVEL_REPLACING
+        Feature::AtomicReplace.version()
     };
     !is_read_only && session.settings().core_level >= needed
 }

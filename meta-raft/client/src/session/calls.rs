@@ -389,6 +389,7 @@ impl Session {
     }
 
     /// Like [`Session::hold_page`], for a caller that heeds the page's `terms`.
+    #[deprecated(note = "use `hold_page_in_burst`")]
     pub async fn hold_page_on_terms(
         &self,
         ino: Ino,

@@ -1,6 +1,7 @@
 //! Changes that a mount has answered already: one after the other, up to the first that is refused.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SessionId, UnixNanos};
 use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use heliofs_proto::v1::{self, FileKind, change::Op};
@@ -8,10 +9,7 @@ use heliofs_proto::v1::{self, FileKind, change::Op};
 use super::set_attr::{sets_attributes, sets_content};
 use super::{charge, commit, create, hold, link, rename, set_attr, unlink};
 use crate::keys;
-use crate::limits::{
-    CHANGE_AGE_MAX, CHANGES_PER_BATCH_MAX, CORE_LEVEL_BATCHES, CORE_LEVEL_FAST_PATHS,
-    CORE_LEVEL_SMALL_DATA,
-};
+use crate::limits::{CHANGE_AGE_MAX, CHANGES_PER_BATCH_MAX};
 use crate::records::{InodeRecord, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -42,7 +40,7 @@ pub(crate) fn latest(op: &v1::Batch) -> i64 {
 /// Makes the first `count` changes. Refused as a whole: `NOT_SUPPORTED` below core level 5, `INVALID` for the system session,
 /// without changes and with too many.
 pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> OpResult<Ran> {
-    if txn.settings()?.core_level < CORE_LEVEL_BATCHES {
+    if !txn.settings()?.has(Feature::Batches) {
         return Err(FsError::NotSupported.into());
     }
     let changes = op.changes.len();
@@ -52,7 +50,7 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
     let now = txn.time;
     let mut earliest = UnixNanos(now.0.saturating_sub(CHANGE_AGE_MAX));
     let on_terms =
-        txn.core_level >= CORE_LEVEL_FAST_PATHS && op.changes.iter().all(|it| it.accepts_terms);
+        txn.has(Feature::DelegationTerms) && op.changes.iter().all(|it| it.accepts_terms);
     let mut reply = v1::Reply {
         deferrable: on_terms || create::volume_may_defer(txn)?,
         ..v1::Reply::default()
@@ -109,7 +107,7 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
         });
     }
     // Without a delegation, the client cannot work out the directory's attributes by itself.
-    if txn.core_level >= CORE_LEVEL_SMALL_DATA
+    if txn.has(Feature::InlineBatches)
         && let Some(last) = op.changes.iter().take(count).next_back()
         && last.undeferred
         && let Some(Op::Rename(rename)) = &last.op
@@ -163,9 +161,7 @@ fn make_on_terms<V: View>(
 fn make<V: View>(txn: &mut Txn<V>, batch: &v1::Batch, index: usize) -> OpResult {
     match &batch.changes[index].op {
         // The reply to a batch could not tell the leader about the new orphan.
-        Some(Op::Create(op))
-            if op.unnamed && txn.core_level >= crate::limits::CORE_LEVEL_SAFE_CLOSE =>
-        {
+        Some(Op::Create(op)) if op.unnamed && txn.has(Feature::UnnamedFiles) => {
             Err(FsError::Invalid.into())
         }
         Some(Op::Create(op)) => match create::create(txn, op)? {
@@ -178,7 +174,7 @@ fn make<V: View>(txn: &mut Txn<V>, batch: &v1::Batch, index: usize) -> OpResult 
         Some(Op::Rename(op)) => rename::rename(txn, op),
         // Sizes are not changed ahead of the data.
         Some(Op::SetAttr(op)) if op.size.is_none() => set_attr::set_attr(txn, op),
-        Some(Op::Commit(file)) if txn.core_level >= CORE_LEVEL_SMALL_DATA => {
+        Some(Op::Commit(file)) if txn.has(Feature::InlineBatches) => {
             let (before, rest) = batch.changes.split_at(index);
             // An erasure kills only older extents, and all those of a batch have the same age.
             let is_second = before

@@ -5,8 +5,9 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_VIEWS, LINKS_MAX};
+use heliofs_proto::limits::LINKS_MAX;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::erase::offset_of;
@@ -16,8 +17,7 @@ use crate::change::Corruption;
 use crate::inline;
 use crate::keys::{self, Tag};
 use crate::limits::{
-    CORE_LEVEL_SHARED_FILES, CORE_LEVEL_SMALL_DATA, EXTENTS_PER_COPY, IN_PLACE_RECORDS_MAX,
-    INODES_PER_COMMAND, XATTRS_PER_INODE_MAX,
+    EXTENTS_PER_COPY, IN_PLACE_RECORDS_MAX, INODES_PER_COMMAND, XATTRS_PER_INODE_MAX,
 };
 use crate::records::{ExtentRecord, InodeRecord, NameRecord, Record, SNAPSHOT, Version};
 use crate::txn::{OpError, OpResult, Txn};
@@ -50,10 +50,8 @@ struct Terms {
 
 impl Terms {
     fn of<V: View>(txn: &Txn<V>, op: &v1::CloneFiles) -> Self {
-        let unchanged_since = op
-            .unchanged_since
-            .filter(|_| txn.core_level >= CORE_LEVEL_VIEWS);
-        let shares = unchanged_since.is_some() && txn.core_level >= CORE_LEVEL_SHARED_FILES;
+        let unchanged_since = op.unchanged_since.filter(|_| txn.has(Feature::PinnedViews));
+        let shares = unchanged_since.is_some() && txn.has(Feature::SharedFiles);
         Self {
             unchanged_since,
             with_directories: shares && op.with_directories,
@@ -67,7 +65,7 @@ impl Terms {
 /// Rejected as a whole: `NOT_SUPPORTED` below feature version 15 and for too much inline data,
 /// `NO_SPACE`, `QUOTA_EXCEEDED`, and if the directory takes no entries.
 pub(crate) fn clone_files<V: View>(txn: &mut Txn<V>, op: &v1::CloneFiles) -> OpResult {
-    if txn.core_level < CORE_LEVEL_SMALL_DATA {
+    if !txn.has(Feature::BulkOperations) {
         return Err(FsError::NotSupported.into());
     }
     let (parent, terms) = (Ino(op.parent), Terms::of(txn, op));
@@ -299,7 +297,7 @@ fn write<V: View>(
     };
     if inode.is_directory() {
         (inode.nlink, inode.size, inode.next_cookie) = (2, 0, dir::COOKIE_FIRST);
-    } else if inode.is_snapshot() && txn.core_level >= CORE_LEVEL_SHARED_FILES {
+    } else if inode.is_snapshot() && txn.has(Feature::SharedFiles) {
         inode.set_original(Some(original.ino));
     }
     if inode.kind == FileKind::File {

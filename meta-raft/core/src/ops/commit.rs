@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SegmentId, UnixNanos};
 use heliofs_proto::limits::{
-    COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX, CORE_LEVEL_FAST_COMMITS, FILE_BYTES_MAX, FRAME_BYTES_MAX,
-    INLINE_BYTES_MAX, SEGMENTS_PER_BLOCK,
+    COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX, FILE_BYTES_MAX, FRAME_BYTES_MAX, INLINE_BYTES_MAX,
+    SEGMENTS_PER_BLOCK,
 };
 use heliofs_proto::v1;
 
 use super::reserve::{self, Resource};
 use super::segments::Balance;
 use super::{extents, privileges, set_attr, upload};
-use crate::limits::{CORE_LEVEL_CONDITIONS, CORE_LEVEL_MOUNTS, CORE_LEVEL_SMALL_DATA};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -243,7 +243,7 @@ pub(super) fn parse<V: View>(
                 return Err(FsError::Invalid.into());
             }
             ExtentData::Inline(extent.inline_bytes.clone())
-        } else if extent.is_encrypted_inline() && txn.core_level >= CORE_LEVEL_SMALL_DATA {
+        } else if extent.is_encrypted_inline() && txn.has(Feature::EncryptedInline) {
             let (block, start) = (&extent.inline_bytes, extent.frame_offset);
             let record = ExtentRecord::encrypted(block, start, extent.length, txn.position.seq);
             record.ok_or(FsError::Invalid)?.data
@@ -278,12 +278,10 @@ pub(super) fn segments_of(extents: &[(u64, ExtentRecord)]) -> impl Iterator<Item
 
 /// Whether the commit was made for another content, and not only its own mount has changed that since.
 fn overwrites_unseen<V: View>(txn: &Txn<V>, file: &v1::FileCommit, inode: &InodeRecord) -> bool {
-    let known = file
-        .known_seq
-        .filter(|_| txn.core_level >= CORE_LEVEL_MOUNTS);
+    let known = file.known_seq.filter(|_| txn.has(Feature::MountIds));
     let is_unseen =
         |known| inode.data_seq > known && inode.content_version().is_unseen(txn.author(), known);
-    txn.core_level >= CORE_LEVEL_CONDITIONS
+    txn.has(Feature::ConditionalCommits)
         && file.base_seq.is_some_and(|base| base != inode.data_seq)
         && known.is_none_or(is_unseen)
 }
@@ -325,7 +323,7 @@ fn commit_file<V: View>(
     };
     let attributes = file
         .attributes
-        .filter(|_| txn.core_level >= CORE_LEVEL_FAST_COMMITS);
+        .filter(|_| txn.has(Feature::BufferedAttributes));
     if writes || attributes.is_none() {
         inode.mtime = mtime(inode.mtime, written, txn.time);
         inode.ctime = match file.kill_suidgid {
@@ -343,7 +341,7 @@ fn commit_file<V: View>(
 /// The ctime after a buffered change that was made at `changed`. A time in the future is from a clock
 /// that has been corrected since, and would hide every change until then.
 pub(super) fn advanced_ctime<V>(txn: &Txn<V>, current: UnixNanos, changed: UnixNanos) -> UnixNanos {
-    if txn.core_level >= heliofs_proto::limits::CORE_LEVEL_CLOCKS {
+    if txn.has(Feature::TimeCorrections) {
         mtime(current, changed, txn.time)
     } else {
         current.max(changed)

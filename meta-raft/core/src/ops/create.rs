@@ -2,18 +2,15 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_VIEWS, SYMLINK_BYTES_MAX};
+use heliofs_proto::limits::SYMLINK_BYTES_MAX;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::posix_acl::{self, Acl};
 use super::reserve::{self, Resource};
 use super::{dir, hold, keep, privileges, session, trash, xattr};
 use crate::keys;
-use crate::limits::{
-    CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_FAST_PATHS, CORE_LEVEL_MOUNTS,
-    CORE_LEVEL_QUOTAS, CORE_LEVEL_SAFE_CLOSE,
-};
 use crate::query::deferring::{self, terms};
 use crate::records::{Holder, InodeRecord, SNAPSHOT, Version};
 use crate::txn::{OpResult, Txn};
@@ -24,7 +21,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     let parent = Ino(op.parent);
     let mut dir = dir::live_directory(txn, parent)?;
     let kind = op.kind();
-    let unnamed = op.unnamed && txn.core_level >= CORE_LEVEL_SAFE_CLOSE;
+    let unnamed = op.unnamed && txn.has(Feature::UnnamedFiles);
     if !unnamed {
         dir::check_name(&op.name)?;
     } else if kind != FileKind::File || !op.name.is_empty() {
@@ -49,10 +46,10 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         };
     }
     trash::protect(txn, parent, &op.name)?;
-    let is_keeper = op.keeps_segments && txn.core_level >= CORE_LEVEL_VIEWS;
+    let is_keeper = op.keeps_segments && txn.has(Feature::PinnedViews);
     let reserved = reserve::draw_inode(txn, op, &dir)?;
     let ino = match op.ino {
-        wanted if wanted != 0 && txn.settings()?.core_level >= CORE_LEVEL_BATCHES => {
+        wanted if wanted != 0 && txn.settings()?.has(Feature::Batches) => {
             reserved_ino(txn, Ino(wanted), reserved > 0)?
         }
         _ => new_ino(txn, is_keeper)?,
@@ -100,7 +97,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
             put_target(txn, ino, &mut inode, op)?;
         }
         FileKind::CharDevice | FileKind::BlockDevice => inode.rdev = op.rdev,
-        FileKind::File if txn.core_level >= CORE_LEVEL_MOUNTS => txn.advance(&mut inode.version),
+        FileKind::File if txn.has(Feature::WriteDelegations) => txn.advance(&mut inode.version),
         FileKind::File | FileKind::Fifo | FileKind::Socket => {}
         FileKind::Unspecified => return Err(FsError::Invalid.into()),
     }
@@ -121,7 +118,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     }
     txn.charges.inode(ino, &inode, 1);
     txn.charges.reserved(ino, &inode, 0, reserved);
-    let on_terms = op.accepts_terms && txn.core_level >= CORE_LEVEL_FAST_PATHS;
+    let on_terms = op.accepts_terms && txn.has(Feature::DelegationTerms);
     let deferrable = match on_terms {
         true => terms::is_delegable(ino, &inode) && !is_discarded(txn, parent, &op.name)?,
         false => deferring::in_directory(&inode) && volume_may_defer(txn)?,
@@ -142,7 +139,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         false => None,
     };
     let can_be_held = deferrable || kind == FileKind::File && !inode.is_snapshot();
-    if op.hold && can_be_held && txn.core_level >= CORE_LEVEL_MOUNTS {
+    if op.hold && can_be_held && txn.has(Feature::WriteDelegations) {
         let (session, grant) = (txn.session, txn.position.seq);
         inode.holder = Some(Holder { session, grant });
     }
@@ -177,12 +174,12 @@ pub(crate) fn volume_may_defer<V: View>(txn: &mut Txn<V>) -> OpResult<bool> {
 
 /// Whether what the caller creates belongs to a snapshot. Below core level 2 there are none, whatever the caller says.
 fn makes_snapshot<V: View>(txn: &Txn<V>) -> OpResult<bool> {
-    Ok(txn.caller.snapshot && txn.settings()?.core_level >= CORE_LEVEL_QUOTAS)
+    Ok(txn.caller.snapshot && txn.settings()?.has(Feature::Quotas))
 }
 
 /// Whether the new inode is an enclosure. Refused (`INVALID`): in another one, in a snapshot, and what is no directory.
 fn makes_enclosure<V: View>(txn: &Txn<V>, op: &v1::Create, dir: &InodeRecord) -> OpResult<bool> {
-    if !op.enclosure || txn.settings()?.core_level < CORE_LEVEL_ENCLOSURES {
+    if !op.enclosure || !txn.settings()?.has(Feature::DirectoryTokens) {
         return Ok(false);
     }
     let fits = op.kind() == FileKind::Directory && dir.enclosure == Ino(0) && !txn.caller.snapshot;
@@ -198,7 +195,7 @@ pub(crate) fn plain_directory<V: View>(
 ) -> OpResult<Ino> {
     let mut dir = dir::live_directory(txn, parent)?;
     // `trash::keeps` has found room for it.
-    let ino = new_ino(txn, txn.core_level >= CORE_LEVEL_FAST_PATHS)?;
+    let ino = new_ino(txn, txn.has(Feature::DelegationTerms))?;
     let inode = InodeRecord {
         kind: FileKind::Directory,
         mode,

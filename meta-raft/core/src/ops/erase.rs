@@ -1,13 +1,14 @@
 //! Erasures that are too large for one command: the ranges that wait, and the step that works them off.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1;
 
 use super::segments::Balance;
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_GROWTH, ERASED_RANGES_MAX, EXTENTS_PER_STEP};
+use crate::limits::{ERASED_RANGES_MAX, EXTENTS_PER_STEP};
 use crate::records::{EraseRecord, ErasedRange, ExtentRecord, InodeRecord, QuotaCounters, Record};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -179,7 +180,7 @@ fn weigh<V: View>(
     let settings = txn.settings()?;
     let limited =
         settings.capacity_bytes_max != 0 || txn.counters()?.quotas != QuotaCounters::default();
-    if settings.core_level < CORE_LEVEL_GROWTH || !limited {
+    if !settings.has(Feature::NetGrowth) || !limited {
         return Ok(());
     }
     let end = keys::extent(txn.volume, ino, to);

@@ -1,11 +1,12 @@
 //! Holds begin and end, and keep other sessions' commands from the inodes: what the holder has answered comes first.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SessionId};
 use heliofs_proto::v1::{self, FileKind};
 
 use crate::change::Corruption;
-use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_MOUNTS, HOLDS_PER_COMMAND_MAX};
+use crate::limits::HOLDS_PER_COMMAND_MAX;
 use crate::query::deferring::{holds, may_defer, may_defer_on_terms, own_hold, standing, terms};
 use crate::records::{Holder, InodeRecord, SessionRecord};
 use crate::txn::{OpResult, Txn};
@@ -14,7 +15,7 @@ use crate::{claims, keys};
 
 /// Refused: `NOT_SUPPORTED` below core level 11, `NOT_PERMITTED` for a session, `INVALID` for too many inodes.
 fn admit<V>(txn: &Txn<V>, inodes: usize) -> Result<(), FsError> {
-    if txn.core_level < CORE_LEVEL_MOUNTS {
+    if !txn.has(Feature::WriteDelegations) {
         Err(FsError::NotSupported)
     } else if txn.session != SessionId::SYSTEM {
         Err(FsError::NotPermitted)
@@ -59,7 +60,7 @@ pub(crate) fn hold<V: View>(txn: &mut Txn<V>, op: &v1::Hold) -> OpResult {
 /// Ends holds. Those that are over already are left alone.
 pub(crate) fn end<V: View>(txn: &mut Txn<V>, op: &v1::Yield) -> OpResult {
     admit(txn, op.grants.len())?;
-    if txn.core_level >= claims::CORE_LEVEL {
+    if txn.has(Feature::SessionClaims) {
         admit(txn, op.grants.len() + op.notes.len())?;
         claims::note(txn, op)?;
     }
@@ -111,7 +112,7 @@ pub(crate) fn is_discarded<V: View>(txn: &Txn<V>, directory: Ino) -> Result<bool
 
 /// The part of the terms that all directories share, from feature version 14 on.
 pub(crate) fn volume_terms<V: View>(txn: &mut Txn<V>) -> OpResult<Option<v1::Terms>> {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+    if !txn.has(Feature::DelegationTerms) {
         return Ok(None);
     }
     let (settings, quotas) = (txn.settings()?, txn.counters()?.quotas);

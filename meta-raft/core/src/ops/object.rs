@@ -3,8 +3,8 @@
 //! A file's record is the `data_seq` that its ETag is of, 8 bytes, and the ETag; a directory's says why it was made.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::CORE_LEVEL_REPLACING;
 use heliofs_proto::names::describes_content;
 use heliofs_proto::v1::AttrFlag;
 
@@ -86,7 +86,7 @@ pub(super) fn end_with_content<V: View>(
     ino: Ino,
     inode: &mut InodeRecord,
 ) -> Result<(), Corruption> {
-    if !inode.has(AttrFlag::Xattr) || txn.core_level < CORE_LEVEL_REPLACING {
+    if !inode.has(AttrFlag::Xattr) || !txn.has(Feature::ObjectMetadata) {
         return Ok(());
     }
     // A shorter record marks a file into which an upload's parts are being joined.

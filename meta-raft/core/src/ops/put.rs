@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_REPLACING, PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
+use heliofs_proto::limits::{PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     unlink, upload, xattr,
 };
 use crate::keys;
-use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_OBJECTS};
 use crate::records::{InodeRecord, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -32,7 +32,7 @@ impl Mode {
             _ => 0o666,
         };
         let (mode, umask) = match given {
-            0 if txn.core_level >= CORE_LEVEL_FAST_PATHS => (widest, umask.unwrap_or(UMASK)),
+            0 if txn.has(Feature::ObjectUploads) => (widest, umask.unwrap_or(UMASK)),
             0 => (widest & !UMASK, 0),
             given => (given, 0),
         };
@@ -46,10 +46,10 @@ impl Mode {
 /// way or in a directory's place; `IS_DIRECTORY` in a file's; what is there and not expected; and all that making, writing and
 /// moving a file is refused for.
 pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
-    if txn.settings()?.core_level < CORE_LEVEL_OBJECTS {
+    if !txn.settings()?.has(Feature::Objects) {
         return Err(FsError::NotSupported.into());
     }
-    if (op.unnamed != 0 || op.umask.is_some()) && txn.core_level < CORE_LEVEL_REPLACING {
+    if (op.unnamed != 0 || op.umask.is_some()) && !txn.has(Feature::AtomicReplace) {
         return Err(FsError::NotSupported.into());
     }
     let fits = op.path.len() <= PUT_NAMES_MAX
@@ -158,7 +158,7 @@ fn describe<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
         xattr::set(txn, &set)?;
     }
     // The record also tells that the metadata ends with this content.
-    let has_metadata = txn.core_level >= CORE_LEVEL_REPLACING && !op.xattrs.is_empty();
+    let has_metadata = txn.has(Feature::AtomicReplace) && !op.xattrs.is_empty();
     if op.kind() == FileKind::File && (has_metadata || !op.etag.is_empty()) {
         let mut inode = txn.named_inode(ino)?;
         let record = object::record(inode.data_seq, &op.etag);
@@ -226,7 +226,7 @@ fn file<V: View>(
 ) -> OpResult<(Ino, v1::Reply)> {
     // A file that keeps another name or goes to the trash frees nothing.
     if let Some((old_ino, old)) = there
-        && txn.core_level >= CORE_LEVEL_FAST_PATHS
+        && txn.has(Feature::ObjectUploads)
         && old.nlink == 1
         && !trash::keeps(txn, parent)?
     {
@@ -395,7 +395,7 @@ fn remove<V: View>(
         };
         unlink::unlink(txn, &unlink)
     };
-    let keeps_settings = txn.core_level >= CORE_LEVEL_FAST_PATHS && op.etag == object::KEPT;
+    let keeps_settings = txn.has(Feature::ObjectUploads) && op.etag == object::KEPT;
     let mut reply = None;
     for (index, (parent, name)) in parents.iter().zip(&op.path).enumerate().rev() {
         let is_last = index + 1 == op.path.len();

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, QuotaKind};
 
@@ -15,8 +16,7 @@ use super::{charge, dir, reserve};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::limits::{
-    CORE_LEVEL_GROWTH, CORE_LEVEL_QUOTAS, QUOTA_ENTRIES_PER_STEP, QUOTA_INODES_PER_STEP,
-    QUOTAS_CLEARED_PER_STEP, TRASH_DEPTH_MAX,
+    QUOTA_ENTRIES_PER_STEP, QUOTA_INODES_PER_STEP, QUOTAS_CLEARED_PER_STEP, TRASH_DEPTH_MAX,
 };
 use crate::records::{
     Accounting, CookieRecord, InodeRecord, QuotaRecord, QuotaState, QuotaWalkRecord, Record,
@@ -58,7 +58,7 @@ pub(crate) fn remove<V: View>(txn: &mut Txn<V>, op: &v1::QuotaRemove) -> OpResul
 
 fn check_level<V: View>(txn: &Txn<V>) -> OpResult<()> {
     // An older build answers just this to a command that it does not know.
-    if txn.settings()?.core_level < CORE_LEVEL_QUOTAS {
+    if !txn.settings()?.has(Feature::Quotas) {
         return Err(FsError::NotSupported.into());
     }
     Ok(())
@@ -453,7 +453,7 @@ pub(crate) fn adopt<V: View>(
                 return Err(FsError::CrossDevice.into());
             }
             match refuse_depth(txn, ino, into) {
-                Err(OpError::Refused(_)) if txn.settings()?.core_level >= CORE_LEVEL_GROWTH => {
+                Err(OpError::Refused(_)) if txn.settings()?.has(Feature::QuotaDepth) => {
                     return Err(FsError::CrossDevice.into());
                 }
                 fits => fits?,

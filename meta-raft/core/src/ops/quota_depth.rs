@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::QuotaKind;
 
@@ -10,7 +11,7 @@ use super::charge;
 use super::quota::number;
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_GROWTH, QUOTA_DEPTH_MAX, TRASH_DEPTH_MAX};
+use crate::limits::{QUOTA_DEPTH_MAX, TRASH_DEPTH_MAX};
 use crate::records::{InodeRecord, QuotaRecord, QuotaState, Record};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -38,7 +39,7 @@ fn depth<V: View>(txn: &Txn<V>, mut quota: Ino) -> OpResult<usize> {
 pub(super) fn refuse_depth<V: View>(txn: &mut Txn<V>, ino: Ino, quota: Ino) -> OpResult<()> {
     let above = depth(txn, quota)?;
     let few = txn.counters()?.quotas.directories < QUOTA_DEPTH_MAX as u64;
-    if few || txn.settings()?.core_level < CORE_LEVEL_GROWTH {
+    if few || !txn.settings()?.has(Feature::QuotaDepth) {
         return Ok(());
     }
     let quotas = all_directories(txn)?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
@@ -11,10 +12,7 @@ use super::keep;
 use super::segments::Balance;
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{
-    CORE_LEVEL_SMALL_DATA, EXTENTS_PER_STEP, IN_PLACE_RECORDS_MAX, INODES_PER_COMMAND,
-    QUOTA_DEPTH_MAX,
-};
+use crate::limits::{EXTENTS_PER_STEP, IN_PLACE_RECORDS_MAX, INODES_PER_COMMAND, QUOTA_DEPTH_MAX};
 use crate::records::{ExtentRecord, InodeRecord, Record};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -44,7 +42,7 @@ pub(crate) fn reap<V: View>(txn: &mut Txn<V>, op: &v1::Reap) -> OpResult {
 
 /// Reaps orphans in order, as far as one command may. `applied` counts those that are finished.
 pub(crate) fn reap_many<V: View>(txn: &mut Txn<V>, op: &v1::ReapMany) -> OpResult {
-    if txn.core_level < CORE_LEVEL_SMALL_DATA {
+    if !txn.has(Feature::BulkOperations) {
         return Err(FsError::NotSupported.into());
     }
     let (mut reply, mut balance) = (v1::Reply::default(), Balance::default());
@@ -101,7 +99,7 @@ fn free<V: View>(
 ) -> OpResult<bool> {
     let volume = txn.volume;
     // Earlier feature versions also look for records that the inode does not account for.
-    let looks_for_all = txn.core_level < CORE_LEVEL_SMALL_DATA;
+    let looks_for_all = !txn.has(Feature::BulkOperations);
     if inode.has(AttrFlag::KeepsSegments) {
         keep::end(txn, ino)?;
     }

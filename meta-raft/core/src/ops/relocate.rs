@@ -1,10 +1,9 @@
 //! Relocate: extents follow bytes that compaction has copied.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SegmentId};
-use heliofs_proto::limits::{
-    COMMIT_EXTENTS_MAX, CORE_LEVEL_VIEWS, FILE_BYTES_MAX, FRAME_BYTES_MAX,
-};
+use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, FILE_BYTES_MAX, FRAME_BYTES_MAX};
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::commit::Named;
@@ -138,7 +137,7 @@ fn joined_to_left<V: View>(
     offset: u64,
     right: &ExtentRecord,
 ) -> OpResult<Option<(u64, ExtentRecord)>> {
-    if txn.core_level < CORE_LEVEL_VIEWS || offset == 0 {
+    if !txn.has(Feature::JoinedExtents) || offset == 0 {
         return Ok(None);
     }
     let before = extents::live_extents(txn.view(), txn.volume, ino, inode, offset - 1, 1, 1)?;

@@ -1,10 +1,10 @@
 //! Relocate of inline appends: extents follow the bytes that a client has copied to a segment.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SegmentId};
 use heliofs_proto::limits::{
-    COMMIT_EXTENTS_MAX, CORE_LEVEL_FAST_PATHS, FILE_BYTES_MAX, FRAME_BYTES_MAX,
-    INLINE_EXTENTS_PER_RELOCATE,
+    COMMIT_EXTENTS_MAX, FILE_BYTES_MAX, FRAME_BYTES_MAX, INLINE_EXTENTS_PER_RELOCATE,
 };
 use heliofs_proto::v1::{self, FileKind};
 
@@ -24,7 +24,7 @@ use crate::view::View;
 /// Rejected: `NOT_SUPPORTED` below feature version 14; `CHANGED` if another epoch has begun, in
 /// which a `seq` may stand for other bytes; otherwise like any other `Relocate`.
 pub(super) fn relocate<V: View>(txn: &mut Txn<V>, op: &v1::Relocate) -> OpResult {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+    if !txn.has(Feature::InlineWrites) {
         return Err(FsError::NotSupported.into());
     }
     // A mirror builds the segments of other moves from its own copies, which lack these bytes.

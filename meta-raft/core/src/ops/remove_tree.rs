@@ -1,12 +1,13 @@
 //! rmr: a tree is detached at once and taken apart in steps.
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
 use super::{dir, trash, upload};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_SMALL_DATA, DIRECTORIES_PER_STEP, ENTRIES_PER_STEP};
+use crate::limits::{DIRECTORIES_PER_STEP, ENTRIES_PER_STEP};
 use crate::records::{CookieRecord, InodeRecord, NameRecord, Record, RemoveTreeRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -68,7 +69,7 @@ fn detach<V: View>(
 /// `orphans`; `done` if the intent has no directory left (or is unknown).
 pub(crate) fn step<V: View>(txn: &mut Txn<V>, op: &v1::RemoveTreeStep) -> OpResult {
     let (from, to) = keys::number_range(txn.volume, Tag::RemoveTree, op.intent);
-    let directories = if txn.core_level >= CORE_LEVEL_SMALL_DATA {
+    let directories = if txn.has(Feature::BulkOperations) {
         DIRECTORIES_PER_STEP
     } else {
         1

@@ -5,6 +5,7 @@ mod ledger;
 use std::collections::BTreeMap;
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SessionId};
 use heliofs_proto::limits::SCOPE_UNLIMITED;
 use heliofs_proto::v1::{self, QuotaKind, SpaceLimits, command::Op};
@@ -14,9 +15,7 @@ use self::ledger::reserved;
 use super::{hold, privileges};
 use crate::change::Corruption;
 use crate::keys;
-use crate::limits::{
-    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SAFE_CLOSE, NEW_LIMITS_MAX, RESERVATIONS_MAX,
-};
+use crate::limits::{NEW_LIMITS_MAX, RESERVATIONS_MAX};
 use crate::query::deferring::terms;
 use crate::query::space;
 use crate::records::{InodeRecord, NewLimit, QuotaRecord, Reservation, ReservationsRecord, Scope};
@@ -71,7 +70,7 @@ impl Resource {
 pub(crate) type Limit = Option<(QuotaKind, u64)>;
 
 fn read<V: View>(txn: &Txn<V>) -> Result<ReservationsRecord, Corruption> {
-    if txn.core_level < CORE_LEVEL_SAFE_CLOSE {
+    if !txn.has(Feature::Reservations) {
         return Ok(ReservationsRecord::default());
     }
     Ok(txn
@@ -93,13 +92,13 @@ fn write<V: View>(txn: &mut Txn<V>, record: ReservationsRecord) -> Result<(), Co
 /// `NOT_SUPPORTED` below feature version 13, `INVALID` for the system or too long a list, and
 /// `STALE` if the inode is gone or a later `Reserve` of the session has been applied.
 pub(crate) fn reserve<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64) -> OpResult {
-    if txn.core_level < CORE_LEVEL_SAFE_CLOSE {
+    if !txn.has(Feature::Reservations) {
         return Err(FsError::NotSupported.into());
     }
     if txn.session == SessionId::SYSTEM || op.keep.len() > RESERVATIONS_MAX {
         return Err(FsError::Invalid.into());
     }
-    let has_terms = txn.core_level >= CORE_LEVEL_FAST_PATHS;
+    let has_terms = txn.has(Feature::DelegationTerms);
     let mut all = ledger::own(txn)?;
     for own in &mut all {
         if own.sequence > sequence {
@@ -126,7 +125,7 @@ fn grant<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64) -> OpResult
     // Not `Txn::inode`: a reservation need not wait for anybody's delegation.
     let inode: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, Ino(op.ino)))?;
     let mut scope = space::scope_of(&inode.ok_or(FsError::Stale)?, &txn.counters()?.quotas);
-    let has_terms = txn.core_level >= CORE_LEVEL_FAST_PATHS;
+    let has_terms = txn.has(Feature::DelegationTerms);
     let mut granted = v1::Granted::default();
     let mut terms = None;
     if has_terms && op.for_creates {
@@ -347,7 +346,7 @@ fn key_of(limit: Limit) -> (u8, u64) {
 
 /// Outdates the terms of all delegations.
 pub(crate) fn change_terms<V: View>(txn: &mut Txn<V>) -> OpResult<()> {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+    if !txn.has(Feature::DelegationTerms) {
         return Ok(());
     }
     let mut record = read(txn)?;
@@ -357,7 +356,7 @@ pub(crate) fn change_terms<V: View>(txn: &mut Txn<V>) -> OpResult<()> {
 
 /// Records that `limit` has begun to limit inodes, or that it `is_moved` under other quotas.
 pub(crate) fn note_limit<V: View>(txn: &mut Txn<V>, limit: Limit, is_moved: bool) -> OpResult<()> {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+    if !txn.has(Feature::DelegationTerms) {
         return Ok(());
     }
     let next = Ino::new(txn.epoch(), txn.counters()?.next_ino);

@@ -2,10 +2,10 @@
 //! received the segment that they were moved to.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SegmentId, SessionId};
 use heliofs_proto::limits::{
-    CORE_LEVEL_FORMER_LOCATIONS, CORE_LEVEL_SMALL_DATA, EXTENTS_PER_RESTORE, FILE_BYTES_MAX,
-    FRAME_BYTES_MAX, INLINE_BYTES_MAX,
+    EXTENTS_PER_RESTORE, FILE_BYTES_MAX, FRAME_BYTES_MAX, INLINE_BYTES_MAX,
 };
 use heliofs_proto::v1::{self, FileKind};
 
@@ -23,13 +23,13 @@ use crate::view::View;
 /// Rejected: `NOT_SUPPORTED` below feature version 15; `NOT_PERMITTED` for a session; `INVALID`
 /// for too many extents, or for one that is neither inline nor in one of the command's segments.
 pub(crate) fn restore<V: View>(txn: &mut Txn<V>, op: &v1::RestoreInline) -> OpResult {
-    if txn.core_level < CORE_LEVEL_SMALL_DATA {
+    if !txn.has(Feature::KeptInline) {
         return Err(FsError::NotSupported.into());
     }
     if txn.session != SessionId::SYSTEM {
         return Err(FsError::NotPermitted.into());
     }
-    if !op.segments.is_empty() && txn.core_level < CORE_LEVEL_FORMER_LOCATIONS {
+    if !op.segments.is_empty() && !txn.has(Feature::FormerLocations) {
         return Err(FsError::NotSupported.into());
     }
     if op.extents.len().max(op.segments.len()) > EXTENTS_PER_RESTORE {

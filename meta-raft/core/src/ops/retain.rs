@@ -3,8 +3,9 @@
 //! This is replicated state, so that a mirror that is promoted retains the same objects.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::SessionId;
-use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, MOMENTS_MAX};
+use heliofs_proto::limits::MOMENTS_MAX;
 use heliofs_proto::v1::{self, Moment, Retention, retain::Change};
 
 use crate::keys;
@@ -16,7 +17,7 @@ use crate::view::View;
 /// without the backup, mark or hold, `EXISTS` for a mark's name that is taken, and `NO_SPACE` for
 /// too many marks or holds.
 pub(crate) fn retain<V: View>(txn: &mut Txn<V>, op: &v1::Retain) -> OpResult {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+    if !txn.has(Feature::Backups) {
         return Err(FsError::NotSupported.into());
     }
     if txn.session != SessionId::SYSTEM {

@@ -3,19 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SegmentId, SessionId, UnixNanos};
-use heliofs_proto::limits::{
-    CORE_LEVEL_REGIONS, CORE_LEVEL_VIEWS, SEGMENTS_ALLOCATE_MAX, SEGMENTS_PER_BLOCK,
-};
+use heliofs_proto::limits::{SEGMENTS_ALLOCATE_MAX, SEGMENTS_PER_BLOCK};
 use heliofs_proto::v1;
 
 use super::charge::Charges;
 use super::keep::{Keepers, LastReference};
 use super::reserve::{self, Resource};
 use crate::change::Corruption;
-use crate::limits::{
-    CORE_LEVEL_FAST_PATHS, EXTENTS_PER_COMMAND_MAX, EXTENTS_WEIGHED_MAX, IN_PLACE_RECORDS_MAX,
-};
+use crate::limits::{EXTENTS_PER_COMMAND_MAX, EXTENTS_WEIGHED_MAX, IN_PLACE_RECORDS_MAX};
 use crate::records::{
     ExtentData, ExtentRecord, InodeRecord, RetentionRecord, SegmentBlockRecord, SegmentRecord,
 };
@@ -57,7 +54,7 @@ pub(crate) fn allocate<V: View>(txn: &mut Txn<V>, op: &v1::SegmentsAllocate) -> 
     // After a correction, IDs go on rising from where the wrong clock has left them.
     let time = UnixNanos(txn.time.0.saturating_add_unsigned(retention.clock_set_back));
     let epoch = txn.epoch();
-    let follows_clock = txn.core_level >= CORE_LEVEL_REGIONS;
+    let follows_clock = txn.has(Feature::ClockSegmentIds);
     let counters = txn.counters()?;
     if follows_clock {
         counters.next_segment = counters.next_segment.max(lowest_id(time));
@@ -210,7 +207,7 @@ impl Balance {
     /// How many more extents this command may remove in place; each may change its segment's record as well.
     pub(crate) fn room<V: View>(&self, txn: &Txn<V>) -> usize {
         let mut set = txn.changed() + self.segments.len();
-        if txn.core_level >= CORE_LEVEL_FAST_PATHS {
+        if txn.has(Feature::InlineWrites) {
             set += self.inline.len() + self.upcoming;
         }
         let records = IN_PLACE_RECORDS_MAX.saturating_sub(set) / 2;
@@ -249,7 +246,7 @@ impl Balance {
                 return Err(FsError::NoSpace.into());
             }
         }
-        let keepers = if txn.core_level >= CORE_LEVEL_VIEWS && !self.last_references.is_empty() {
+        let keepers = if txn.has(Feature::PinnedViews) && !self.last_references.is_empty() {
             Keepers::read(txn.view(), txn.volume)?
         } else {
             Keepers::default()

@@ -3,15 +3,14 @@
 use std::ops::Range;
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{ClusterId, Ino, SessionId};
 use heliofs_proto::v1;
 
 use super::{hold, mount, reserve};
 use crate::claims;
 use crate::keys::{self, Tag};
-use crate::limits::{
-    CORE_LEVEL_BATCHES, INO_RANGES_MAX, INOS_PER_RESERVATION_MAX, REPLIES_PER_SESSION_END,
-};
+use crate::limits::{INO_RANGES_MAX, INOS_PER_RESERVATION_MAX, REPLIES_PER_SESSION_END};
 use crate::records::SessionRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -65,7 +64,7 @@ pub(crate) fn end<V: View>(txn: &mut Txn<V>, op: &v1::SessionEnd) -> OpResult {
 /// Refused: `NOT_SUPPORTED` below core level 5; `INVALID` for the system session and for a count of 0 or too large; `NO_SPACE`
 /// when all numbers are used up.
 pub(crate) fn reserve_inos<V: View>(txn: &mut Txn<V>, op: &v1::InosReserve) -> OpResult {
-    if txn.settings()?.core_level < CORE_LEVEL_BATCHES {
+    if !txn.settings()?.has(Feature::Batches) {
         return Err(FsError::NotSupported.into());
     }
     if op.count == 0 || op.count > INOS_PER_RESERVATION_MAX || txn.session == SessionId::SYSTEM {

@@ -1,13 +1,13 @@
 //! chmod, chown, truncate, utimens.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::limits::FILE_BYTES_MAX;
 use heliofs_proto::v1::{self, AttrFlag, FileKind, set_time};
 
 use super::{extents, posix_acl, privileges};
 use crate::keys;
-use crate::limits::{CORE_LEVEL_PRIVACY, CORE_LEVEL_READS};
 use crate::records::InodeRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -101,7 +101,7 @@ fn change<V: View>(
     if let Some(to) = time(txn, op.mtime) {
         inode.mtime = to;
     }
-    if !op.keep_ctime || txn.settings()?.core_level < CORE_LEVEL_READS {
+    if !op.keep_ctime || !txn.settings()?.has(Feature::AccessTimes) {
         inode.ctime = txn.time;
     }
     if sets_content(op) {
@@ -120,7 +120,7 @@ fn is_chmod_of_snapshots<V: View>(txn: &Txn<V>, inode: &InodeRecord, op: &v1::Se
         mode: op.mode,
         ..v1::SetAttr::default()
     };
-    txn.core_level >= CORE_LEVEL_PRIVACY
+    txn.has(Feature::SnapshotsMode)
         && txn.caller.uid == 0
         && inode.is_snapshot()
         && inode.is_directory()

@@ -1,13 +1,14 @@
 //! ShareExtents: gives a file the extents that a pinned view shows for another one.
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_VIEWS, FILE_BYTES_MAX};
+use heliofs_proto::limits::FILE_BYTES_MAX;
 use heliofs_proto::v1;
 
 use super::segments::Balance;
 use super::{clone_files, commit, extents, privileges};
-use crate::limits::{CORE_LEVEL_SHARED_FILES, EXTENTS_PER_COPY};
+use crate::limits::EXTENTS_PER_COPY;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 use crate::{inline, keys};
@@ -17,7 +18,7 @@ use crate::{inline, keys};
 /// Rejected: `SEGMENT_FENCED` for any other segment, `NOT_SUPPORTED` below feature version 17, and
 /// otherwise like a `CopyRange`.
 pub(crate) fn share<V: View>(txn: &mut Txn<V>, op: &v1::ShareExtents) -> OpResult {
-    if txn.core_level < CORE_LEVEL_VIEWS {
+    if !txn.has(Feature::PinnedViews) {
         return Err(FsError::NotSupported.into());
     }
     if op.extents.len() > EXTENTS_PER_COPY || op.size_min > FILE_BYTES_MAX {
@@ -48,7 +49,7 @@ pub(crate) fn share<V: View>(txn: &mut Txn<V>, op: &v1::ShareExtents) -> OpResul
     extents::content_changed(txn, ino, &mut inode)?;
     privileges::drop_capability(txn, ino, &mut inode)?;
     (inode.mtime, inode.ctime) = (txn.time, txn.time);
-    if inode.is_snapshot() && txn.core_level >= CORE_LEVEL_SHARED_FILES {
+    if inode.is_snapshot() && txn.has(Feature::SharedFiles) {
         let original = clone_files::unchanged(txn, Ino(op.original), op.unchanged_since)?;
         inode.set_original(original.map(|_| Ino(op.original)));
     }

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1;
@@ -13,7 +14,7 @@ use heliofs_proto::v1;
 use super::reserve::{self, Resource};
 use super::{create, dir, upload};
 use crate::keys;
-use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_TRASH, TRASH_DEPTH_MAX, TRASH_NAMES_MAX};
+use crate::limits::{TRASH_DEPTH_MAX, TRASH_NAMES_MAX};
 use crate::records::InodeRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -61,7 +62,7 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
         return Ok(false);
     }
     let used = txn.counters()?.used_inodes + 2;
-    let is_full = match txn.core_level >= CORE_LEVEL_FAST_PATHS {
+    let is_full = match txn.has(Feature::DelegationTerms) {
         // An idle reservation must not make a removal permanent.
         true => settings.inodes_max != 0 && used > settings.inodes_max,
         false => reserve::exceeds(txn, None, Resource::Inodes, used, settings.inodes_max)?,
@@ -97,7 +98,7 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
 /// Reads a directory without waiting for its holder, since no deferred operation gives a directory
 /// another parent. Two mounts that each hold an ancestor of the other's directory would deadlock.
 fn ancestor<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<InodeRecord> {
-    if txn.core_level >= CORE_LEVEL_FAST_PATHS
+    if txn.has(Feature::DelegationTerms)
         && let Some(inode) = txn.get(&keys::inode(txn.volume, ino))?
     {
         return Ok(inode);
@@ -143,7 +144,7 @@ fn free_name<V: View>(txn: &Txn<V>, hour: Ino, prefix: &str, name: &[u8]) -> OpR
         kept.extend_from_slice(&name[..name.len().min(room)]);
         Bytes::from(kept)
     };
-    if txn.settings()?.core_level >= CORE_LEVEL_TRASH {
+    if txn.settings()?.has(Feature::TrashRenaming) {
         for zeros in 0..TRASH_NAMES_MAX {
             let kept = with(zeros);
             if txn.entry(hour, &kept)?.is_none() {

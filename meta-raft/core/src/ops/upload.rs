@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, AttrFlag};
 
 use super::{object, xattr};
 use crate::keys::{self, Tag};
-use crate::limits::CORE_LEVEL_FAST_PATHS;
 use crate::records::{InodeRecord, NameRecord, Record};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -37,17 +37,14 @@ const ENTRIES_MAX: usize = 20_000;
 
 /// Whether the new directory of a `Put` is an upload.
 pub(super) fn begins<V: View>(txn: &Txn<V>, op: &v1::Put) -> bool {
-    txn.core_level >= CORE_LEVEL_FAST_PATHS
+    txn.has(Feature::ObjectUploads)
         && op.mode == MODE
         && matches!(&op.path[..], [.., above, _] if above == UPLOADS)
 }
 
 /// Whether a directory is that of an upload, completed or not.
 pub(super) fn is_upload<V: View>(txn: &Txn<V>, ino: Ino, inode: &InodeRecord) -> OpResult<bool> {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS
-        || !inode.is_directory()
-        || !inode.has(AttrFlag::Xattr)
-    {
+    if !txn.has(Feature::ObjectUploads) || !inode.is_directory() || !inode.has(AttrFlag::Xattr) {
         return Ok(false);
     }
     Ok(object::read(txn, ino)?.is_some_and(|record| record == OPEN || record == COMPLETED))
@@ -79,7 +76,7 @@ pub(super) fn note_whole<V: View>(txn: &mut Txn<V>, ino: Ino) -> OpResult<()> {
 }
 
 fn is_whole<V: View>(txn: &Txn<V>, ino: Ino, inode: &InodeRecord) -> OpResult<bool> {
-    Ok(txn.core_level >= CORE_LEVEL_FAST_PATHS
+    Ok(txn.has(Feature::ObjectUploads)
         && inode.has(AttrFlag::Xattr)
         && object::read(txn, ino)?.is_some_and(|record| record == WHOLE))
 }
@@ -144,7 +141,7 @@ pub(super) fn release<V: View>(
 
 /// Ends the upload that a file leaves, if `directory` is one. Refused: `STALE` if it has ended.
 pub(super) fn complete<V: View>(txn: &mut Txn<V>, directory: Ino) -> OpResult<()> {
-    if txn.core_level < CORE_LEVEL_FAST_PATHS || !is_open(txn, directory)? {
+    if !txn.has(Feature::ObjectUploads) || !is_open(txn, directory)? {
         return Ok(());
     }
     let mut inode = txn.inode(directory)?;

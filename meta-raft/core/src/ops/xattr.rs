@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::{XATTR_LIST_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
@@ -10,7 +11,7 @@ use super::posix_acl::{self, Acl};
 use super::privileges::{CAPABILITY, SETGID};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_SMALL_DATA, XATTR_BYTES_PER_INODE_MAX, XATTRS_PER_INODE_MAX};
+use crate::limits::{XATTR_BYTES_PER_INODE_MAX, XATTRS_PER_INODE_MAX};
 use crate::records::InodeRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -64,7 +65,7 @@ pub(super) fn charge<V: View>(
     inode: &mut InodeRecord,
     bytes_max: u64,
 ) -> Result<(), Corruption> {
-    if txn.core_level < CORE_LEVEL_SMALL_DATA {
+    if !txn.has(Feature::XattrQuotas) {
         return Ok(());
     }
     let (from, to) = keys::number_range(txn.volume, Tag::Xattr, ino.0);

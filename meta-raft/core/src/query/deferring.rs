@@ -3,13 +3,14 @@
 
 pub(crate) mod terms;
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SessionId, VolumeId};
 use heliofs_proto::v1::{self, AttrFlag};
 
 use super::{counters, get, head, settings};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_BATCHES, INODES_SPARE};
+use crate::limits::INODES_SPARE;
 use crate::records::{CountersRecord, Holder, InodeRecord, QuotaCounters, SessionRecord};
 use crate::view::View;
 
@@ -96,7 +97,7 @@ pub(crate) fn in_volume(
     settings: &v1::VolumeSettings,
     counters: &CountersRecord,
 ) -> Result<bool, Corruption> {
-    if settings.core_level < CORE_LEVEL_BATCHES || settings.trash_days != 0 {
+    if !settings.has(Feature::Batches) || settings.trash_days != 0 {
         return Ok(false);
     }
     // What is removed at once takes everything below along, whoever is at work there.

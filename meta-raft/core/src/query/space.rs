@@ -1,18 +1,18 @@
 //! Tells clients which limits they need reservations for.
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1::{self, SpaceLimits};
 
 use super::{counters, get, settings};
 use crate::change::Corruption;
 use crate::keys;
-use crate::limits::CORE_LEVEL_SAFE_CLOSE;
 use crate::records::{InodeRecord, QuotaCounters, Scope};
 use crate::view::View;
 
 /// What limits the space of a volume. Below feature version 13 nothing can be reserved.
 pub(crate) fn limits(settings: &v1::VolumeSettings, quotas: &QuotaCounters) -> SpaceLimits {
-    if settings.core_level < CORE_LEVEL_SAFE_CLOSE {
+    if !settings.has(Feature::Reservations) {
         SpaceLimits::Unspecified
     } else if quotas.directories > 0 || quotas.limited_owners > 0 {
         SpaceLimits::Quotas

@@ -1,6 +1,6 @@
 //! Feature version 18: the volume's time is set back after a clock was ahead.
 
-use heliofs_proto::limits::CORE_LEVEL_CLOCKS;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::v1::retain::Change;
 use meta_core::query;
 
@@ -18,7 +18,7 @@ fn retain(change: Change) -> Op {
 fn after_a_wrong_clock() -> (Volume, SessionId, u64) {
     let mut volume = Volume::new();
     let settings = Some(v1::VolumeSettings {
-        core_level: CORE_LEVEL_CLOCKS,
+        core_level: Feature::TimeCorrections.version(),
         ..v1::VolumeSettings::default()
     });
     volume

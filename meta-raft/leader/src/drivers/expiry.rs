@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::tick::Ticks;
-use meta_core::limits::CORE_LEVEL_CONDITIONS;
 use meta_core::query;
 
 use crate::Leader;
@@ -83,7 +83,7 @@ fn knows_conditions(leader: &Leader, volume: VolumeId) -> bool {
         .records()
         .snapshot_view(|view| query::settings(view, volume));
     match settings {
-        Ok(settings) => settings.is_some_and(|it| it.core_level >= CORE_LEVEL_CONDITIONS),
+        Ok(settings) => settings.is_some_and(|it| it.has(Feature::ConditionalCommits)),
         Err(corruption) => {
             leader.damage.report("a volume's settings", &corruption);
             false

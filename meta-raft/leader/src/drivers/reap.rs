@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FsError, command::Op};
-use meta_core::limits::{CORE_LEVEL_SMALL_DATA, INODES_PER_COMMAND};
+use meta_core::limits::INODES_PER_COMMAND;
 use meta_core::{Corruption, query};
 
 use super::work::{COMMANDS_AT_ONCE, Turn};
@@ -37,9 +38,7 @@ impl Reaping {
             .records()
             .snapshot_view(|view| query::settings(view, turn.volume.id))?;
         let (commands, per_command) = match settings {
-            Some(it) if it.core_level >= CORE_LEVEL_SMALL_DATA => {
-                (COMMANDS_AT_ONCE, INODES_PER_COMMAND)
-            }
+            Some(it) if it.has(Feature::BulkOperations) => (COMMANDS_AT_ONCE, INODES_PER_COMMAND),
             _ => (SINGLE_REAPS_AT_ONCE, 1),
         };
         let (mut soft, now) = (turn.volume.soft(), Instant::now());

@@ -25,7 +25,7 @@ pub(super) fn soft(known: &[u64], began: Instant) -> VolumeState {
     let grace = Grace::new(known.iter().copied(), began, TIMEOUT);
     let mut soft = VolumeState::new(known, grace, NonZeroUsize::new(100).unwrap());
     soft.saw_settings(Some(v1::VolumeSettings {
-        core_level: CORE_LEVEL_MOUNTS,
+        core_level: meta_core::limits::CORE_LEVEL_MOUNTS,
         ..Default::default()
     }));
     soft

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::VolumeId;
-use heliofs_proto::limits::{CORE_LEVEL_CLOCKS, TIME_AHEAD_MAX};
+use heliofs_proto::limits::TIME_AHEAD_MAX;
 use heliofs_proto::tick::next_tick;
 use heliofs_proto::v1::retain::Change;
 use meta_core::{Corruption, query};
@@ -71,7 +72,7 @@ async fn correct_one(ctx: &Context, id: VolumeId) {
         return;
     }
     match query::settings(&state.view(), id) {
-        Ok(Some(settings)) if settings.core_level >= CORE_LEVEL_CLOCKS => {}
+        Ok(Some(settings)) if settings.has(Feature::TimeCorrections) => {}
         Ok(_) => return,
         Err(corruption) => return ctx.damage.report("a volume's settings", &corruption),
     }

@@ -1,8 +1,9 @@
 //! The Backups service: turns backups on and off, sets marks, and reports their state.
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::input::{self, DURATION_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX};
-use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, MOMENTS_MAX};
+use heliofs_proto::limits::MOMENTS_MAX;
 use heliofs_proto::v1::backups_server::Backups;
 use heliofs_proto::v1::change_backup_request::Change as Asked;
 use heliofs_proto::v1::{self, FsError, local_command::Op, retain::Change};
@@ -145,13 +146,14 @@ impl BackupService {
         volume: &v1::Volume,
         settings: &v1::BackupSettings,
     ) -> Result<(), Status> {
+        let needed = Feature::Backups.version();
         input::check_text("public key", &settings.recipient, NOTE_BYTES_MAX)?;
         let storage = volume.storage.as_ref();
         let is_encrypted = storage.is_some_and(|storage| storage.encryption.is_some());
         let longest = settings.retention_seconds.max(settings.verify_seconds);
-        let why = if self.admin.feature_version(volume)? < CORE_LEVEL_FAST_PATHS {
+        let why = if self.admin.feature_version(volume)? < needed {
             format!(
-                "backups need feature version {CORE_LEVEL_FAST_PATHS}: upgrade all metadata nodes \
+                "backups need feature version {needed}: upgrade all metadata nodes \
                  and mirrors first, and run them without --keep-core-level"
             )
         } else if settings.retention_seconds == 0 || longest > DURATION_MAX.as_secs() {

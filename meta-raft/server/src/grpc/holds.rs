@@ -4,8 +4,8 @@
 //! to its cluster, so a promotion or a load would forget it. From feature version 14 on, that report
 //! therefore turns the slot into a hold.
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::VolumeId;
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::{self, local_command::Op, retain::Change, slot_change};
 use tonic::Status;
 
@@ -58,7 +58,7 @@ impl AdminService {
         };
         let has_slot = state.slots(id).iter().any(|it| it.name == report.name);
         let exists = has_slot || self.hold(id, &report.name)?.is_some();
-        if !exists || self.feature_version(&volume)? < CORE_LEVEL_FAST_PATHS {
+        if !exists || self.feature_version(&volume)? < Feature::Backups.version() {
             return Ok(None);
         }
         let hold = v1::Moment {

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
-use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
 use heliofs_proto::v1;
 use meta_core::records::{ExtentData, ExtentRecord, Record, SegmentRecord};
 use meta_core::{Corruption, View, keys, query};
@@ -193,7 +193,7 @@ impl State {
         let old = SnapshotView::new(&generation).uncached();
         // Below this version replay keeps nothing either, and the nodes need no bucket access.
         let settings = query::settings(&old, volume)?;
-        if settings.is_none_or(|it| it.core_level < CORE_LEVEL_SMALL_DATA) {
+        if settings.is_none_or(|it| !it.has(Feature::KeptInline)) {
             return Ok(Vec::new());
         }
         let new = SnapshotView::incoming(&generation, volume);

@@ -1,6 +1,9 @@
 //! Finds the removed files that bind mounts still show.
 
 use std::collections::HashSet;
+use std::os::unix::ffi::OsStrExt;
+
+use heliofs_proto::mount_table::{self, MountInfo};
 
 /// The last names of the removed FUSE files that are mounted in any visible mount namespace.
 pub(super) fn bound_names() -> HashSet<Vec<u8>> {
@@ -11,28 +14,21 @@ pub(super) fn bound_names() -> HashSet<Vec<u8>> {
         if namespace.is_ok_and(|it| namespaces.insert(it))
             && let Ok(table) = std::fs::read(process.path().join("mountinfo"))
         {
-            names.extend(table.split(|byte| *byte == b'\n').filter_map(removed_root));
+            names.extend(mount_table::parse(&table).iter().filter_map(removed_root));
         }
     }
     names
 }
 
-/// The name of a FUSE mount's root, if that is removed. Source: proc_pid_mountinfo(5).
-fn removed_root(line: &[u8]) -> Option<Vec<u8>> {
-    let mut fields = line.split(|byte| *byte == b' ');
-    let root = fields.nth(3)?.strip_suffix(b"//deleted")?;
-    let kind = fields.skip_while(|field| *field != b"-").nth(1)?;
+/// The name of a FUSE mount's root, if that is removed.
+fn removed_root(mount: &MountInfo) -> Option<Vec<u8>> {
+    let root = mount
+        .root
+        .as_os_str()
+        .as_bytes()
+        .strip_suffix(b"//deleted")?;
     let name = root.rsplit(|byte| *byte == b'/').next()?;
-    kind.starts_with(b"fuse").then(|| name.to_vec())
-}
-
-/// A name as a mount table shows it.
-pub(super) fn escaped(name: &[u8]) -> Vec<u8> {
-    let escape = |byte: &u8| match byte {
-        b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
-        _ => vec![*byte],
-    };
-    name.iter().flat_map(escape).collect()
+    mount.kind.starts_with("fuse").then(|| name.to_vec())
 }
 
 #[cfg(test)]
@@ -43,11 +39,11 @@ mod tests {
     fn only_removed_roots_of_fuse_mounts_count() {
         let root = |root: &str, kind: &str| {
             let line = format!("9 1 0:5 {root} /etc/conf rw shared:3 - {kind} source rw");
-            removed_root(line.as_bytes())
+            removed_root(&mount_table::parse(line.as_bytes())[0])
         };
         assert_eq!(
             root(r"/d/a\040b//deleted", "fuse.heliofs"),
-            Some(escaped(b"a b"))
+            Some(b"a b".to_vec())
         );
         assert_eq!(root("/d/conf", "fuse.heliofs"), None);
         assert_eq!(root("/d/conf//deleted", "ext4"), None);

@@ -9,7 +9,7 @@ use meta_client::Session;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::bind_mounts::{bound_names, escaped};
+use super::bind_mounts::bound_names;
 
 /// See the module.
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl RemovedFiles {
             .await
             .unwrap_or_default();
         for (ino, name) in left {
-            if !bound.contains(&escaped(&name)) {
+            if !bound.contains(&name[..]) {
                 self.release(ino);
             }
         }

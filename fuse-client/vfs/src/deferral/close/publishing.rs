@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
-use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, CORE_LEVEL_SMALL_DATA};
+use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, change};
 use meta_client::ClientError;
@@ -97,7 +98,7 @@ impl Closes {
         inode: &Arc<Inode>,
         rename: v1::Change,
     ) -> FsResult<Option<Changed>> {
-        if !data.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) || !self.may_defer(inode) {
+        if !data.inline.has_feature_version(Feature::InlineBatches) || !self.may_defer(inode) {
             return Ok(None);
         }
         // Whoever has this lock may be waiting for an upload.

@@ -6,9 +6,10 @@
 
 use std::sync::Arc;
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Position;
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
-use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, CORE_LEVEL_SMALL_DATA};
+use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use heliofs_proto::v1;
 
 use super::Closes;
@@ -50,7 +51,7 @@ impl Closes {
         inode: &Arc<Inode>,
     ) -> FsResult<bool> {
         let (ino, ahead) = (inode.ino, &self.cx.coherence.ahead);
-        if !data.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) || !self.may_defer(inode) {
+        if !data.inline.has_feature_version(Feature::InlineBatches) || !self.may_defer(inode) {
             return Ok(false);
         }
         // Whoever has this lock may be waiting for an upload.

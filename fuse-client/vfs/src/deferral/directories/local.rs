@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, Position};
-use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
 use heliofs_proto::v1;
 use meta_client::Session;
 use parking_lot::MutexGuard;
@@ -218,7 +218,12 @@ impl LocalNames {
             self.requester.before_create(&[link.parent]).await;
         }
         let is_accepted = self.state().accepts_link(link.ino, link.parent);
-        if !is_accepted || !names.data.inline.has_feature_version(CORE_LEVEL_SMALL_DATA) {
+        if !is_accepted
+            || !names
+                .data
+                .inline
+                .has_feature_version(Feature::InlineBatches)
+        {
             return Ok(None);
         }
         if !self.queue_commit(names, link.ino).await? {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::try_join_all;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, MountId};
 use heliofs_proto::v1::{FileKind, change::Op};
 use meta_client::{ClientError, Session};
@@ -22,9 +23,6 @@ use crate::file::buffer::shared::commits::Commit;
 use crate::file::buffer::shared::index::{Found, InFlight};
 use crate::fs::Fs;
 use crate::recovery::log::{self, Record};
-
-/// From this feature version on, the cluster recognizes a batch that is sent again.
-const CORE_LEVEL_MOUNTS: u32 = 11;
 
 /// The inodes whose changes are lost already, or may be if no worker recovers `log`, in order.
 ///
@@ -112,14 +110,14 @@ impl Crashed {
         is_same_epoch: bool,
         generation: u64,
     ) -> io::Result<(Option<Session>, Snapshot)> {
+        let needed = Feature::MountIds.version();
         if !is_same_epoch {
             return Ok((None, self.leave_epoch()));
         }
         template.act_as(MountId(self.replay.backlog.mount));
-        if self.replay.backlog.batch.is_some() && template.settings().core_level < CORE_LEVEL_MOUNTS
-        {
+        if self.replay.backlog.batch.is_some() && !template.settings().has(Feature::MountIds) {
             tracing::error!(
-                "cannot recover the deferred operations, because a batch could take effect twice below feature version {CORE_LEVEL_MOUNTS}; see `heliofs losses`"
+                "cannot recover the deferred operations, because a batch could take effect twice below feature version {needed}; see `heliofs losses`"
             );
             self.replay.lose_operations();
         }

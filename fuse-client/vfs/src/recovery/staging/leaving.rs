@@ -57,6 +57,7 @@ impl Staging {
     }
 
     /// Whether [`Staging::sync_removed`] has something to do.
+    #[deprecated(note = "`sync_removed` checks that itself")]
     pub fn has_removed(&self) -> bool {
         !self.leaving.lock().is_empty()
     }

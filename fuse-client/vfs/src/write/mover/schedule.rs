@@ -213,7 +213,7 @@ fn estimate(extent: &v1::Extent) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use heliofs_proto::limits::CORE_LEVEL_SMALL_DATA;
+    use heliofs_proto::feature::Feature;
 
     use super::*;
 
@@ -269,7 +269,7 @@ mod tests {
         const DATABASE: u64 = 4 << 20;
         const CHANGE: u64 = 44 << 10;
         let mut schedule = Schedule {
-            feature_version: CORE_LEVEL_SMALL_DATA,
+            feature_version: Feature::KeptInline.version(),
             ..Schedule::default()
         };
         let (mut files, now) = (vec![live(7, 0)], Instant::now());
@@ -293,7 +293,7 @@ mod tests {
     fn a_log_moves_long_before_a_file_that_is_rewritten() {
         const RECORD: u64 = 64 << 10;
         let mut schedule = Schedule {
-            feature_version: CORE_LEVEL_SMALL_DATA,
+            feature_version: Feature::KeptInline.version(),
             ..Schedule::default()
         };
         let now = Instant::now();

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::v1::{self, FileKind, command::Op};
 use heliofs_sdk::internal::{Target, VolumePath};
 use heliofs_sdk::{Error, Result};
 use meta_client::Session;
-use meta_core::limits::CORE_LEVEL_ENCLOSURES;
 
 use crate::volume::paths;
 
@@ -20,16 +20,17 @@ pub(super) async fn find_or_make(target: &Target, path: &Path) -> Result<(u64, S
 }
 
 async fn find_or_make_in(session: &Session, path: &VolumePath) -> Result<u64> {
+    let needed = Feature::DirectoryTokens.version();
     let Some((above, name)) = path.split_last() else {
         return Err(Error::usage(
             "the root is the whole volume: leave --directory out",
         ));
     };
     let level = session.welcome().settings.unwrap_or_default().core_level;
-    if level < CORE_LEVEL_ENCLOSURES {
+    if level < needed {
         return Err(
-            Error::new(format!("tokens for directories need feature version {CORE_LEVEL_ENCLOSURES}")).hint(format!(
-                "when all metadata nodes and mirrors run this release: heliofs config META-URL --core-level {CORE_LEVEL_ENCLOSURES}"
+            Error::new(format!("tokens for directories need feature version {needed}")).hint(format!(
+                "when all metadata nodes and mirrors run this release: heliofs config META-URL --core-level {needed}"
             )),
         );
     }

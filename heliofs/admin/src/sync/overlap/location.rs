@@ -1,9 +1,10 @@
 //! Asks an end which volume it shows, whether it is a `helio://` address, a mount or a gateway.
 
-use std::{fs, io};
+use std::io;
 
 use blockstore::object::PlainBucket;
 use blockstore::{Kind, StoreError};
+use heliofs_proto::mount_table::{self, MountInfo};
 use heliofs_sdk::internal::While;
 use heliofs_sdk::{Error, Result};
 use heliofs_vfs::fs::location::{KEY, Location, XATTR};
@@ -98,20 +99,17 @@ fn of_mount(xattr: Result<&[u8], Errno>, device: u64) -> View {
     if let Some(location) = xattr.ok().and_then(Location::from_bytes) {
         return View::Volume(location);
     }
-    match fs::read("/proc/self/mountinfo") {
-        Ok(table) if is_foreign(&String::from_utf8_lossy(&table), device) => View::Plain,
+    match mount_table::read() {
+        Ok(table) if is_foreign(&table, device) => View::Plain,
         _ => View::Unknown(Some(device.to_string())),
     }
 }
 
-/// Whether the mount table shows that `device` is not heliofs. Every release names the source of
-/// its mounts `heliofs:VOLUME`.
-fn is_foreign(table: &str, device: u64) -> bool {
+/// Whether the mount table shows that `device` is not heliofs.
+fn is_foreign(table: &[MountInfo], device: u64) -> bool {
     let device = format!("{}:{}", major(device), minor(device));
-    let mut lines = table.lines();
-    let line = lines.find(|it| it.split(' ').nth(2) == Some(device.as_str()));
-    let source = line.and_then(|it| it.split_once(" - ")?.1.split(' ').nth(1));
-    source.is_some_and(|it| !it.starts_with("heliofs:"))
+    let mount = table.iter().find(|it| it.device == device);
+    mount.is_some_and(|it| it.volume().is_none())
 }
 
 #[cfg(test)]
@@ -122,7 +120,8 @@ mod tests {
     fn a_mount_is_foreign_only_if_the_mount_table_says_so() {
         let table = "40 1 0:50 / /old rw shared:1 - fuse.juicefs JuiceFS:old rw\n\
                      41 1 0:51 / /new ro - fuse heliofs:new ro\n";
-        let found = [50, 51, 52].map(|it| is_foreign(table, rustix::fs::makedev(0, it)));
+        let table = mount_table::parse(table.as_bytes());
+        let found = [50, 51, 52].map(|it| is_foreign(&table, rustix::fs::makedev(0, it)));
         assert_eq!(found, [true, false, false]);
     }
 

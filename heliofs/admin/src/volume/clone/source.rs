@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::CORE_LEVEL_VIEWS;
 use heliofs_proto::v1::maintain::Ask;
 use heliofs_proto::v1::maintained::Answer;
 use heliofs_proto::v1::read_view::Read;
@@ -70,7 +70,7 @@ impl<'a> Source<'a> {
         top: u64,
         say: impl Fn(String),
     ) -> heliofs_sdk::Result<Option<Self>> {
-        if feature_version < CORE_LEVEL_VIEWS || session.welcome().directory != 0 {
+        if feature_version < Feature::PinnedViews.version() || session.welcome().directory != 0 {
             return Ok(Some(Self::live(session)));
         }
         let caller = v1::Caller {

@@ -9,14 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, FileKind, FsError};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::ClientError;
-use meta_core::limits::{
-    CORE_LEVEL_SHARED_FILES, CORE_LEVEL_SMALL_DATA, EXTENTS_PER_COPY, INODES_PER_COMMAND,
-};
+use meta_core::limits::{EXTENTS_PER_COPY, INODES_PER_COMMAND};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -105,8 +104,9 @@ impl<'a> TreeCopy<'a> {
         Self {
             source,
             target,
-            in_bulk: feature_version >= CORE_LEVEL_SMALL_DATA && !is_restore,
-            with_directories: feature_version >= CORE_LEVEL_SHARED_FILES && source.seq().is_some(),
+            in_bulk: feature_version >= Feature::BulkOperations.version() && !is_restore,
+            with_directories: feature_version >= Feature::SharedFiles.version()
+                && source.seq().is_some(),
             linked: Mutex::default(),
             linking: (0..at_once)
                 .map(|_| tokio::sync::Mutex::default())

@@ -1,7 +1,7 @@
 //! Turns the lines of a dump into the frames that a cluster loads.
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Epoch, Position, UnixNanos, VolumeId};
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1;
 use meta_core::inline::Rebuild;
 use meta_core::records::{HeadRecord, Record, RetentionRecord};
@@ -29,7 +29,7 @@ pub(super) fn send(
         let (mut next, end) = match reader.next().map_err(|error| error.to_string())? {
             Ok(line) => {
                 inodes += u64::from(matches!(line, Line::Inode(_)));
-                let can_retain = matches!(line, Line::Settings { core_level, .. } if core_level >= CORE_LEVEL_FAST_PATHS);
+                let can_retain = matches!(line, Line::Settings { core_level, .. } if core_level >= Feature::Backups.version());
                 let mut records = line.records(volume)?;
                 if can_retain {
                     records.extend(retention.take().map(|it| v1::StoredRecord {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blockstore::StoreError;
 use blockstore::object::Register;
-use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_REGIONS};
+use heliofs_proto::feature::Feature;
 use heliofs_proto::v1::{FenceStore, StorageConfig, UpdateVolumeRequest, Volume};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Cluster;
@@ -179,8 +179,8 @@ pub(crate) fn written_here(volume: &Volume) -> Result<()> {
 /// The feature version of the first release that can open this fence store.
 pub(crate) fn feature_version(fence: &FenceStore) -> u32 {
     match fence.store.as_ref().and_then(StorageKind::of) {
-        Some(StorageKind::Azure | StorageKind::Gcs) => CORE_LEVEL_FAST_PATHS,
-        _ if fence.store.iter().any(|it| !it.sse.is_empty()) => CORE_LEVEL_FAST_PATHS,
+        Some(StorageKind::Azure | StorageKind::Gcs) => Feature::StoreOptions.version(),
+        _ if fence.store.iter().any(|it| !it.sse.is_empty()) => Feature::StoreOptions.version(),
         _ => 0,
     }
 }
@@ -238,6 +238,7 @@ pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceSto
 /// Creates the bucket of a fence store, and probes it below `prefix` for a volume with this feature
 /// version. The test object stays, because a fence store need not allow deletions.
 pub(crate) async fn qualify(store: &FenceStore, prefix: &str, version: u32) -> Result<()> {
+    let needed = Feature::UnquotedEtags.version();
     let (bucket, options) = (store.store.clone().unwrap_or_default(), store_options());
     let probe = Register::open(
         &bucket,
@@ -248,10 +249,10 @@ pub(crate) async fn qualify(store: &FenceStore, prefix: &str, version: u32) -> R
     blockstore::object::create_bucket(&bucket, &options).await?;
     let qualified = probe.qualify().await;
     qualified.map_err(|error| not_claimed(error.into()))?;
-    if probe.strips_quotes() && version < CORE_LEVEL_REGIONS {
+    if probe.strips_quotes() && version < needed {
         return Err(Error::new(format!(
             "a fence store that compares ETags without quotes needs feature version \
-             {CORE_LEVEL_REGIONS}, but the volume has {version}"
+             {needed}, but the volume has {version}"
         ))
         .hint("upgrade all metadata nodes and mirrors first"));
     }
@@ -398,8 +399,8 @@ mod tests {
         };
         assert!(is_accepted("s3", 1));
         for storage in ["azure", "gcs"] {
-            assert!(!is_accepted(storage, CORE_LEVEL_FAST_PATHS - 1));
-            assert!(is_accepted(storage, CORE_LEVEL_FAST_PATHS));
+            assert!(!is_accepted(storage, Feature::StoreOptions.version() - 1));
+            assert!(is_accepted(storage, Feature::StoreOptions.version()));
         }
     }
 }

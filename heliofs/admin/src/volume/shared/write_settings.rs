@@ -2,8 +2,8 @@
 
 use blockstore::object::backend::layout::Layout;
 use blockstore::object::backend::writing::{self, SSE_AES256, SSE_KMS};
+use heliofs_proto::feature::Feature;
 use heliofs_proto::input::{TEXT_BYTES_MAX, check_text};
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::StorageConfig;
 use heliofs_sdk::{Error, Result};
 use meta_client::Cluster;
@@ -138,12 +138,13 @@ impl WriteSettings {
 }
 
 fn expect_version(found: u32) -> Result<()> {
-    if found >= CORE_LEVEL_FAST_PATHS {
+    let needed = Feature::StoreOptions.version();
+    if found >= needed {
         return Ok(());
     }
     Err(Error::new(format!(
         "server-side encryption and storage classes need feature version \
-         {CORE_LEVEL_FAST_PATHS}, but only {found} is available"
+         {needed}, but only {found} is available"
     ))
     .hint("upgrade or start all metadata nodes and mirrors first; `heliofs raft status` lists the nodes"))
 }

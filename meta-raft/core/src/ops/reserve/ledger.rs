@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SessionId, VolumeId};
 use heliofs_proto::v1::QuotaKind;
 
 use super::{Limit, Resource, quotas_of, read, write};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_SMALL_DATA, RESERVATIONS_MAX, RESERVATIONS_PER_SESSION_MAX};
+use crate::limits::{RESERVATIONS_MAX, RESERVATIONS_PER_SESSION_MAX};
 use crate::records::{
     Booking, BookingsRecord, Record, Reservation, ReservationsRecord, ReservedRecord,
 };
@@ -31,7 +32,7 @@ pub(super) const RESERVED_MAX: u64 = 1 << 52;
 const AUDIT_PAGE: usize = 1024;
 
 pub(super) fn has_totals<V>(txn: &Txn<V>) -> bool {
-    txn.core_level >= CORE_LEVEL_SMALL_DATA
+    txn.has(Feature::ReservationRecords)
 }
 
 fn bookings<V: View>(txn: &Txn<V>, session: SessionId) -> Result<Vec<Booking>, Corruption> {

@@ -1,11 +1,12 @@
 //! The terms of a directory delegation; see `docs/design/delegation-terms.md`.
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1::{self, AttrFlag, QuotaKind, SpaceLimits};
 
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_FAST_PATHS, TRASH_DEPTH_MAX};
+use crate::limits::TRASH_DEPTH_MAX;
 use crate::ops::posix_acl::{self, Acl};
 use crate::ops::{charge, trash};
 use crate::query::{counters, get, settings, space};
@@ -27,7 +28,7 @@ pub fn may_defer_on_terms(
 
 /// Whether the volume's feature version has terms.
 pub fn has_terms(view: &impl View, volume: VolumeId) -> Result<bool, Corruption> {
-    Ok(settings(view, volume)?.is_some_and(|it| it.core_level >= CORE_LEVEL_FAST_PATHS))
+    Ok(settings(view, volume)?.is_some_and(|it| it.has(Feature::DelegationTerms)))
 }
 
 /// The terms of a directory, or `None` if it is gone or the volume has no terms.
@@ -36,7 +37,7 @@ pub fn terms(
     volume: VolumeId,
     ino: Ino,
 ) -> Result<Option<v1::Terms>, Corruption> {
-    let settings = settings(view, volume)?.filter(|it| it.core_level >= CORE_LEVEL_FAST_PATHS);
+    let settings = settings(view, volume)?.filter(|it| it.has(Feature::DelegationTerms));
     let (Some(settings), Some(inode)) = (settings, get(view, &keys::inode(volume, ino))?) else {
         return Ok(None);
     };

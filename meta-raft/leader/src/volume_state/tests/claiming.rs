@@ -268,7 +268,10 @@ fn silence_adds_up_across_leaders_until_the_session_is_heard() {
 
 #[tokio::test]
 async fn a_session_from_before_the_index_may_hold_anything_until_it_is_indexed() {
-    let (mut log, now) = (Log::new(CORE_LEVEL_MOUNTS), Instant::now());
+    let (mut log, now) = (
+        Log::new(meta_core::limits::CORE_LEVEL_MOUNTS),
+        Instant::now(),
+    );
     let mut soft = log.elect(now);
     for session in log.sessions {
         let mut frames = resume(&mut soft, session, &[lock_of(session)], now);

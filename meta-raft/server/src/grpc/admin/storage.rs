@@ -1,7 +1,7 @@
 //! Validates the settings that say where and how objects are written.
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::input::{NAME_BYTES_MAX, TEXT_BYTES_MAX, check_text};
-use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::{self, StorageConfig};
 use tonic::Status;
 
@@ -40,6 +40,7 @@ pub(in crate::grpc) fn settle_writing(
     before: Option<&StorageConfig>,
     feature_version: u32,
 ) -> Result<(), Status> {
+    let needed = Feature::StoreOptions.version();
     check_text("kind of encryption", &storage.sse, NAME_BYTES_MAX)?;
     check_text("KMS key", &storage.sse_kms_key, TEXT_BYTES_MAX)?;
     check_text("storage class", &storage.storage_class, NAME_BYTES_MAX)?;
@@ -58,10 +59,10 @@ pub(in crate::grpc) fn settle_writing(
     let needs_version = is_new(&storage.sse, &before.sse)
         || is_new(&storage.sse_kms_key, &before.sse_kms_key)
         || is_new(&storage.storage_class, &before.storage_class);
-    if needs_version && feature_version < CORE_LEVEL_FAST_PATHS {
+    if needs_version && feature_version < needed {
         return Err(Status::invalid_argument(format!(
             "server-side encryption and storage classes need feature version \
-             {CORE_LEVEL_FAST_PATHS}: upgrade all metadata nodes and mirrors first"
+             {needed}: upgrade all metadata nodes and mirrors first"
         )));
     }
     mark_options(storage);
@@ -100,7 +101,12 @@ mod tests {
             (["none", "", "none"], ["", "", ""]),
         ] {
             let mut storage = config(sent);
-            settle_writing(&mut storage, Some(&config(before)), CORE_LEVEL_FAST_PATHS).unwrap();
+            settle_writing(
+                &mut storage,
+                Some(&config(before)),
+                Feature::StoreOptions.version(),
+            )
+            .unwrap();
             assert_eq!(storage, config(stored));
         }
     }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, SegmentId, UnixNanos, VolumeId};
-use heliofs_proto::limits::{CORE_LEVEL_FORMER_LOCATIONS, CORE_LEVEL_SMALL_DATA};
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::records::{ExtentData, ExtentRecord, Record};
 use meta_core::{Applied, Change, Corruption, keys, query};
@@ -59,7 +59,7 @@ impl Group<'_, '_> {
         op: &v1::Relocate,
         changes: &[Change],
     ) -> Result<(), ApplyError> {
-        if !self.has_level(volume, CORE_LEVEL_SMALL_DATA)? {
+        if !self.has_level(volume, Feature::KeptInline.version())? {
             return Ok(());
         }
         for each in &op.inline {
@@ -111,7 +111,7 @@ impl Group<'_, '_> {
             };
             pieces.extend(is_useful.then_some((skip, piece)));
         }
-        if self.has_level(volume, CORE_LEVEL_FORMER_LOCATIONS)?
+        if self.has_level(volume, Feature::FormerLocations.version())?
             && self.hold_former(volume, from.segment, changes)?
         {
             let starts = (0..from.length).step_by(RECORD_BYTES_MAX as usize);

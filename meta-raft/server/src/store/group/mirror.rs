@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use heliofs_proto::error::FsError;
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1::{self, MirrorState};
@@ -235,7 +236,7 @@ impl<'e> Group<'_, 'e> {
     /// Tells every later leader that the sessions may have locks for which they have no claims.
     fn record_take_back(&mut self, index: u64, volume: VolumeId) -> Result<(), ApplyError> {
         let settings = query::settings(&self.overlay, volume)?;
-        if settings.is_some_and(|it| it.core_level >= meta_core::claims::CORE_LEVEL) {
+        if settings.is_some_and(|it| it.has(Feature::SessionClaims)) {
             self.put_local(&local::taken_back(volume), &index.to_be_bytes());
         }
         Ok(())

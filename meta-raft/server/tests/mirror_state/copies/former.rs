@@ -1,6 +1,7 @@
 //! The objects that a mirror holds for compacted data, and the command that returns to them.
 
-use heliofs_proto::limits::{CORE_LEVEL_FORMER_LOCATIONS, CORE_LEVEL_VIEWS};
+use heliofs_proto::feature::Feature;
+use heliofs_proto::limits::CORE_LEVEL_VIEWS;
 use meta_core::records::{ExtentData, ExtentRecord, Record};
 
 use super::*;
@@ -107,7 +108,7 @@ fn restore_after_promotion(world: &mut World, from: u64, to: u64) -> FsError {
 #[test]
 fn a_former_object_is_held_until_its_data_is_copied_or_freed() {
     for is_copied in [true, false] {
-        let (mut world, first) = replicated(CORE_LEVEL_FORMER_LOCATIONS);
+        let (mut world, first) = replicated(Feature::FormerLocations.version());
         let second = compact(&mut world, first);
         compact(&mut world, second);
         assert!(!is_queued(&world, first));
@@ -131,7 +132,7 @@ fn no_object_is_held_while_a_node_may_run_an_earlier_release() {
 
 #[test]
 fn a_promoted_mirror_returns_to_an_object_only_while_it_holds_and_has_it() {
-    let (mut world, first) = replicated(CORE_LEVEL_FORMER_LOCATIONS);
+    let (mut world, first) = replicated(Feature::FormerLocations.version());
     let second = compact(&mut world, first);
     assert_eq!(
         restore_after_promotion(&mut world, second, first),
@@ -152,7 +153,7 @@ fn a_promoted_mirror_returns_to_an_object_only_while_it_holds_and_has_it() {
         },
     ];
     for change in changes {
-        let (mut world, first) = replicated(CORE_LEVEL_FORMER_LOCATIONS);
+        let (mut world, first) = replicated(Feature::FormerLocations.version());
         let second = compact(&mut world, first);
         change(&mut world, first);
         assert_eq!(
@@ -164,7 +165,7 @@ fn a_promoted_mirror_returns_to_an_object_only_while_it_holds_and_has_it() {
 
 #[test]
 fn an_object_that_is_copied_after_its_data_has_moved_on_counts_too() {
-    let (mut world, first) = replicated(CORE_LEVEL_FORMER_LOCATIONS);
+    let (mut world, first) = replicated(Feature::FormerLocations.version());
     let second = compact(&mut world, first);
     let third = compact(&mut world, second);
     assert!(world.copy() && world.ours.contains(&second));
@@ -177,7 +178,7 @@ fn an_object_that_is_copied_after_its_data_has_moved_on_counts_too() {
 
 #[test]
 fn another_mirror_takes_a_restored_segment_off_its_deletion_queue() {
-    let (mut world, first) = replicated(CORE_LEVEL_FORMER_LOCATIONS);
+    let (mut world, first) = replicated(Feature::FormerLocations.version());
     let second = compact(&mut world, first);
     while world.copy() {}
     assert!(is_queued(&world, first));
