@@ -1,7 +1,9 @@
-"""The workloads of benches/python. Its arguments are the URLs of a volume and of its gateway."""
+"""The workloads of benches/python.py.
+
+Usage: python_files.py VOLUME_URL GATEWAY_URL ROUNDS FILES MIB
+"""
 
 import multiprocessing
-import os
 import random
 import resource
 import statistics
@@ -12,9 +14,7 @@ from typing import Any
 
 import fsspec  # type: ignore[import-not-found,import-untyped,unused-ignore]
 
-ROUNDS = int(os.environ.get("HELIOFS_BENCH_ROUNDS", "3"))
-FILES = int(os.environ.get("HELIOFS_BENCH_FILES", "400"))
-MIB = int(os.environ.get("HELIOFS_BENCH_MIB", "512"))
+ROUNDS, FILES, MIB = map(int, sys.argv[3:])
 SYSTEMS = ("heliofs", "s3fs")
 BLOCK = random.Random(0).randbytes(1 << 20)
 SMALL = BLOCK[: 16 << 10]

@@ -1,4 +1,4 @@
-# Shell functions that the demo, the suites and the benches share. Sourced, never run; needs bash and `set -euo pipefail`.
+# Shell functions that the demos and the suites share. Sourced, never run; needs bash and `set -euo pipefail`.
 # Everything that is started is recorded by process id and everything that is mounted by path, and `cleanup` ends both.
 
 REPO=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -258,56 +258,6 @@ unmount_volume() {
 
 # The secret key of a gateway's own token, whose access key is `heliofs`.
 gateway_secret() { printf %s "$(<"$WORK/token")" | sha256sum | cut -d' ' -f1; }
-
-# Gives each core something of the lowest priority to do. A virtual core that halts waits for its host at each wake-up: on a shared
-# machine that took 40 % of the time instead of 5 %.
-keep_awake() {
-    for _ in $(seq "$(nproc)"); do start awake nice chrt --idle 0 sh -c 'while :; do :; done'; done
-}
-
-# Returns when the machine has been nearly idle for a moment: what one system does in the background is not to slow the next one.
-settle() { wait_for 120 "a quiet machine" is_quiet; }
-
-is_quiet() {
-    { head -1 /proc/stat; sleep 0.25; head -1 /proc/stat; } |
-        awk '{ idle = $3 + $5 - idle; all = $2 + $3 + $4 + $5 + $6 - all } END { exit !(idle > 0.8 * all) }'
-}
-
-# start_redis_juicefs PORT: a Redis that syncs every write, and a JuiceFS volume `bench` in it. Sets REDIS_URL, JUICEFS.
-start_redis_juicefs() {
-    mkdir "$WORK/redis"
-    start redis redis-server --bind 127.0.0.1 --port "$1" --dir "$WORK/redis" --appendonly yes --appendfsync always --save ""
-    REDIS_URL=redis://127.0.0.1:$1/1
-    JUICEFS=$TOOLS/juicefs/bin/juicefs
-    wait_for 20 "Redis' start" redis-cli -p "$1" ping
-    "$JUICEFS" format --storage s3 --bucket "$S3_URL/juicefs" --access-key "$S3_ACCESS" --secret-key "$S3_SECRET" --trash-days 0 \
-        "$REDIS_URL" bench >"$WORK/juicefs-format.log" 2>&1 || { tail -5 "$WORK/juicefs-format.log" >&2; fail "juicefs format failed"; }
-}
-
-# mount_juicefs DIRECTORY CACHE [FLAG…]. Sets JUICEFS_PID.
-mount_juicefs() {
-    local directory=$1 cache=$2
-    shift 2
-    mkdir -p "$directory"
-    MOUNTS+=("$directory")
-    start "mount-$(basename "$directory")" "$JUICEFS" mount --no-usage-report --cache-dir "$cache" --log "$WORK/juicefs-mount.log" "$@" \
-        "$REDIS_URL" "$directory"
-    JUICEFS_PID=$STARTED
-    wait_for 30 "JuiceFS' mount" mountpoint -q "$directory"
-}
-
-umount_juicefs() {
-    umount "$1"
-    wait "$JUICEFS_PID" || true
-    forget "$JUICEFS_PID"
-}
-
-# The fully optimized programs, for benchmarks. They are built separately, so that heliofs is exactly what users install.
-build() {
-    [[ -z $GIVEN ]] || return 0
-    (cd "$REPO" && cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-benches)
-    [[ -x $HELIOFS ]] || fail "the build left no $HELIOFS"
-}
 
 # build_for_tests [FLAG OF CARGO]…: the programs of `make test`, for runs that measure nothing. Sets HELIOFS and LOAD.
 build_for_tests() {

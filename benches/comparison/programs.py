@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+from launcher import juicefs
 from launcher.processes import Failure
 from launcher.programs import build
 from launcher.sandbox import CACHE
@@ -13,10 +14,10 @@ from .settings import BUILDS, JUICEFS, Settings
 def provide(system: str, settings: Settings) -> Path | None:
     """The program that mounts `system`, or None if it needs none."""
     if system in JUICEFS:
-        juicefs = settings.programs.get(system, CACHE / "tools/juicefs/bin/juicefs")
-        if not juicefs.exists() or not shutil.which("redis-server"):
+        program = settings.programs.get(system, juicefs.PROGRAM)
+        if not program.exists() or not shutil.which("redis-server"):
             raise Failure("JuiceFS or Redis is missing; run `scripts/setup bench`")
-        return juicefs
+        return program
     if system == "etcd":
         if not (etcd := CACHE / "tools/etcd/bin/etcd").exists():
             raise Failure("etcd is missing; run `scripts/setup bench`")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from launcher import mounts, s3
+from launcher import juicefs, mounts, s3
 from launcher.cluster import Cluster
 from launcher.processes import Failure, Servers, fetch, run
 from launcher.usage import cpu_seconds, memory_mib
@@ -251,9 +251,7 @@ class JuiceFS(Distributed):
 
     def create_volume(self, flags: list[str]) -> None:
         self.set_distance(FAR_ROUND_TRIP_MS if self.group == "far" else 0)
-        place = ("--bind", "127.0.0.1", "--port", META_PORT, "--dir", Path.cwd())
-        durable = ("--appendonly", "yes", "--appendfsync", "always")
-        self.servers.start("redis", "redis-server", *place, *durable)
+        juicefs.start_redis(self.servers, META_PORT)
         self.servers.retry(lambda: run(self.program, "format", *flags, self.url, "vol"))
 
     def mount_arguments(self) -> list[str]:

@@ -120,6 +120,11 @@ class Servers:
         with self.running.pop(name) as process:
             process.kill()
 
+    def close(self) -> None:
+        """Kills all processes, the newest first."""
+        for name in reversed(list(self.running)):
+            self.kill(name)
+
     def check(self) -> None:
         for name, process in self.running.copy().items():
             # Another thread may have killed it on purpose since the copy.

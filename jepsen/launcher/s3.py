@@ -1,4 +1,4 @@
-"""Starts S3 servers on loopback. Each function returns the URL of its server."""
+"""Starts S3 servers on loopback. The functions that start one return its URL."""
 
 import json
 import sys
@@ -25,19 +25,26 @@ def counters(port: int) -> dict[str, int]:
     return dict(json.loads(fetch(port, "/counters")))
 
 
-def start_seaweedfs(servers: Servers, port: int) -> str:
+def start_seaweedfs(servers: Servers, port: int, *more: object) -> str:
     """A real S3 server that accepts the credentials of `ENVIRONMENT`. It needs eight ports."""
-    directory, config = Path(f"s3-{port}").absolute(), Path(f"s3-{port}.json").absolute()
-    directory.mkdir()
+    config = Path(f"s3-{port}.json").absolute()
     keys = {"accessKey": ENVIRONMENT["ACCESS_KEY"], "secretKey": ENVIRONMENT["SECRET_KEY"]}
     actions = ["Admin", "Read", "Write", "List", "Tagging"]
     identity = {"name": "test", "credentials": [keys], "actions": actions}
     config.write_text(json.dumps({"identities": [identity]}))
-    flags = [f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
-    flags += ["-master.volumeSizeLimitMB=1024", "-volume.max=100", "-filer", "-s3"]
-    flags += [f"-s3.config={config}", "-s3.port.iceberg=0", "-s3.port.lance=0"]
-    for index, part in enumerate(("s3", "master", "volume", "filer")):
-        flags += [f"-{part}.port={port + 2 * index}", f"-{part}.port.grpc={port + 2 * index + 1}"]
-    servers.start(directory.name, WEED, "server", *flags)
+    flags = ["-master.volumeSizeLimitMB=1024", "-volume.max=100", "-s3", f"-s3.config={config}"]
+    flags += [f"-s3.port={port}", f"-s3.port.grpc={port + 1}"]
+    flags += ["-s3.port.iceberg=0", "-s3.port.lance=0"]
+    start_filer(servers, f"s3-{port}", port + 2, *flags, *more)
     servers.retry(lambda: fetch(port, "/"))
     return f"http://127.0.0.1:{port}"
+
+
+def start_filer(servers: Servers, name: str, port: int, *more: object) -> int:
+    """Starts SeaweedFS on six ports, and returns the filer's HTTP port without waiting for it."""
+    (directory := Path(name).absolute()).mkdir()
+    flags = [f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
+    for index, part in enumerate(("master", "volume", "filer")):
+        flags += [f"-{part}.port={port + 2 * index}", f"-{part}.port.grpc={port + 2 * index + 1}"]
+    servers.start(name, WEED, "server", "-filer", *flags, *more)
+    return port + 4
