@@ -1,4 +1,4 @@
-//! How far is a mirror behind, and how quickly does it come back? What `benches/mirror` is made of.
+//! How far is a mirror behind, and how quickly does it come back? What `benches/mirror.py` is made of.
 //!
 //! - [`relay`]: a link with a round trip of its own, since the machines have no netem
 //! - [`lag`]: commits at a given rate; each entry's age when the mirror has applied it, from its commit stamp

@@ -112,7 +112,7 @@ pub struct Sizes {
     pub told: usize,
 }
 
-/// What a read's answer needs before it can be told.
+/// Whether the response to a read could be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Telling {
     /// It was queued.
@@ -209,7 +209,7 @@ impl VolumeState {
         self.sessions.get(session).is_some()
     }
 
-    /// Knows a session from now on: one that has just begun, or one of a mirror, of which no record tells.
+    /// Adds a session that has just begun, or one of a mirror, which has no record.
     pub fn admit(&mut self, session: u64, now: Instant) {
         self.sessions.admit(session, now);
     }
@@ -242,7 +242,8 @@ impl VolumeState {
         self.sessions.of_stream(stream).is_some()
     }
 
-    /// A stream of `session` begins. A stream that it had before is told to go. `false`: the session ended or is about to.
+    /// A stream of `session` begins. Its former stream is ended. Returns false if the session
+    /// has ended or is about to.
     pub fn attach(
         &mut self,
         session: u64,
@@ -259,7 +260,7 @@ impl VolumeState {
             self.detach(session, before, now);
         }
         if let Some(leader) = &self.moved {
-            // The others were told before this one came.
+            // The other streams were notified before this one began.
             outbox.send(Outgoing::Moved(leader.clone()));
         }
         self.grants.interest.begin(session);
@@ -270,7 +271,7 @@ impl VolumeState {
         true
     }
 
-    /// A stream has resumed, and its kernel may go by what it was told before until `until`. A few
+    /// A stream has resumed, and its kernel may use its earlier responses until `until`. A few
     /// such streams hear of every change. Call this before [`VolumeState::settle`].
     pub fn follow_all(&mut self, stream: StreamId, until: Instant) {
         let Some(session) = self.sessions.of_stream(stream) else {
@@ -366,7 +367,7 @@ impl VolumeState {
     /// A stream ended. The session lives on until it is back or its time is over.
     pub fn detach(&mut self, session: u64, stream: StreamId, now: Instant) {
         if self.sessions.detach(session, stream, now) {
-            // Nobody could be told of a grant; the client asks again on its next stream.
+            // A grant could not be delivered, so the client asks again on its next stream.
             self.locks.table.forget_waits(session);
             self.locks.forget_deferred(session);
         }
@@ -449,7 +450,7 @@ impl VolumeState {
         }
     }
 
-    /// All of a session is dropped, and what it held up is granted. Its stream is told.
+    /// Removes a session, grants what has waited for it, and ends its stream.
     pub fn end_session(&mut self, session: u64, now: Instant) -> Wake {
         self.sessions.send(session, Outgoing::SessionEnded);
         self.sessions.remove(session);
@@ -474,7 +475,7 @@ impl VolumeState {
         wake.and(self.settle(session, now))
     }
 
-    /// All streams are told to go; `leader` is whom they may ask.
+    /// Ends all streams, and redirects them to `leader`.
     pub fn move_all(&mut self, leader: &str) {
         self.moved = Some(leader.to_owned());
         for outbox in self.sessions.outboxes() {

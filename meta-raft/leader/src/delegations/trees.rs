@@ -373,8 +373,9 @@ impl Bystanders {
     ) -> Result<(), Corruption> {
         let mut lapsed: Vec<u64> = awaited.iter().map(|it| it.0).collect();
         {
-            let (soft, now) = (volume.soft(), Instant::now());
-            lapsed.retain(|it| soft.has_lapsed(*it, volume.lease, now) && self.checked.insert(*it));
+            let (state, now) = (volume.soft(), Instant::now());
+            lapsed
+                .retain(|it| state.has_lapsed(*it, volume.lease, now) && self.checked.insert(*it));
         }
         for session in lapsed {
             let held = volume

@@ -251,7 +251,7 @@ impl VolumeState {
         self.pin = Some(pin);
     }
 
-    /// Queues the answer of a read at `position`, with what changed since for what it tells.
+    /// Queues the response to a read at `position`, with invalidations for what has changed since.
     pub fn tell(
         &mut self,
         stream: StreamId,
@@ -265,7 +265,7 @@ impl VolumeState {
         let now = Instant::now();
         self.tick(now);
         let Some(session) = self.sessions.of_stream(stream) else {
-            // The stream is gone: there is nobody to tell.
+            // The stream has ended, so nobody waits for the response.
             *response = None;
             return Telling::Told;
         };
@@ -306,7 +306,7 @@ impl VolumeState {
                             changed_at(*seq, message);
                         }
                     });
-                // `VolumeState::cover` may already have passed over this stream, which was not told yet.
+                // `VolumeState::cover` may already have passed over this stream, which had no grant yet.
                 let delegated = effects.delegated().filter(|_| !is_own);
                 for ino in delegated.flat_map(|directory| files_in(directory, body)) {
                     changed_at(*seq, everything(ino, What::ATTR));
@@ -314,7 +314,7 @@ impl VolumeState {
             }
         }
         for (seq, message) in changes {
-            // A pinned stream is told at `seq`, which it is not shown yet; others at `seen`.
+            // A pinned stream is notified at `seq`, which it cannot see yet, and others at `seen`.
             let is_pinned = self.sessions.outbox(session).is_some_and(Outbox::is_pinned);
             let at = if is_pinned {
                 Position { seq, ..seen }
@@ -325,7 +325,7 @@ impl VolumeState {
                 .invalidate(session, message, Post { at, ..post });
         }
         if let Some(mut response) = response.take() {
-            // The inode that a read names is the first that it tells of.
+            // The inode that a read names is the first in its response.
             let wanted = told.first().filter(|_| response.read_lease);
             response.read_lease = wanted.is_some_and(|it| {
                 self.grant_read_lease(session, (it.ino, position), leased_file(&response))

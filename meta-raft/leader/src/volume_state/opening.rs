@@ -25,7 +25,7 @@ impl VolumeState {
         unindexed.flat_map(|it| self.opens.of(it)).collect()
     }
 
-    /// Takes an open back. `last`: the latest registration that the session knows of; one that it is yet to be told of stays.
+    /// Releases an open. `last` is the latest registration that the session knows, and a later one stays.
     pub fn release(&mut self, session: u64, ino: u64, last: u64) -> Wake {
         if self.opens.number(session, ino) > last {
             return Wake::default();
