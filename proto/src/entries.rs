@@ -17,4 +17,13 @@ impl Op {
             _ => Vec::new(),
         }
     }
+
+    /// Whether the inode in the reply, if it is a directory, still exists with the same names.
+    #[doc(hidden)]
+    pub fn keeps_names_of_subject(&self) -> bool {
+        matches!(
+            self,
+            Self::SetAttr(_) | Self::SetXattr(_) | Self::RemoveXattr(_) | Self::Rename(_)
+        )
+    }
 }

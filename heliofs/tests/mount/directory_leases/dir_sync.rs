@@ -39,6 +39,28 @@ fn a_new_name_takes_one_round_trip_where_the_mount_is_alone_also_under_a_new_lea
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_new_directory_keeps_its_lease_when_the_mount_labels_and_renames_it() {
+    let cluster = volume("kept", 1);
+    let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
+    let mount = Mount::of(&cluster, "kept", &["--metrics", &address]);
+    let asked = || support::metric(&address, "heliofs_fuse_cache_misses_total");
+    let mut attempts = 0..;
+    // On a busy machine, the session's lease may lapse in any one attempt.
+    wait_for("lookups that ask nothing", Duration::from_secs(60), || {
+        let (made, renamed) = (mount.join("made"), attempts.next().unwrap().to_string());
+        fs::create_dir(&made).unwrap();
+        rustix::fs::setxattr(&made, "user.label", b"x", rustix::fs::XattrFlags::empty()).unwrap();
+        fs::rename(&made, mount.join(&renamed)).unwrap();
+        let before = asked();
+        for n in 0..20 {
+            assert!(!mount.join(format!("{renamed}/{n}")).exists());
+        }
+        (asked() - before < 10).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_far_mount_finds_at_once_what_another_has_made_in_its_directory() {
     let cluster = volume("far", 1);
     let relay = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(25));

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use futures::Stream;
 use heliofs_proto::clock::BootInstant;
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, request::Body};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
 use super::shared::Shared;
 
-/// How long after a command a release waits for a request to travel with. A program that closes
-/// a file usually goes on to the next, and a frame of its own costs both sides a wake-up.
+/// How long after a command a release waits for a request to travel with, once a program goes from
+/// file to file. A frame of its own costs both sides a wake-up. The first release leaves at once,
+/// because other clients wait for a file's writer until it arrives.
 const LINGER: Duration = Duration::from_millis(10);
 
 /// The outgoing frames of one attempt to attach: its hello, then, once the attempt was accepted, what is queued. It ends
@@ -29,6 +30,8 @@ pub struct Outgoing {
     said_bye: bool,
     /// Runs from the last frame with a command.
     linger: Option<Pin<Box<Sleep>>>,
+    /// When the last release left.
+    released: Option<Instant>,
 }
 
 impl Outgoing {
@@ -46,6 +49,7 @@ impl Outgoing {
             hello: Some(hello),
             said_bye: false,
             linger: None,
+            released: None,
         }
     }
 }
@@ -81,11 +85,20 @@ impl Stream for Outgoing {
             .take_if(|it| it.as_mut().poll(context).is_ready());
         state.is_lingering = this.linger.is_some() && confirmed.is_empty();
         let frame = state.frame(BootInstant::now());
-        if frame.as_ref().is_some_and(has_command) {
-            let until = Instant::now() + LINGER;
-            match &mut this.linger {
-                Some(linger) => linger.as_mut().reset(until),
-                none => *none = Some(Box::pin(tokio::time::sleep_until(until))),
+        let has = |is_wanted: fn(&Body) -> bool| {
+            let requests = frame.iter().flat_map(|it| &it.requests);
+            requests.filter_map(|it| it.body.as_ref()).any(is_wanted)
+        };
+        let now = Instant::now();
+        if has(|it| matches!(it, Body::Release(_))) {
+            this.released = Some(now);
+        }
+        if has(|it| matches!(it, Body::Command(_))) {
+            let until = now + LINGER;
+            if let Some(linger) = &mut this.linger {
+                linger.as_mut().reset(until);
+            } else if this.released.is_some_and(|at| now < at + LINGER) {
+                this.linger = Some(Box::pin(tokio::time::sleep_until(until)));
             }
         }
         if frame.is_some() || !confirmed.is_empty() {
@@ -106,9 +119,4 @@ impl Stream for Outgoing {
         state.sleep(context.waker());
         Poll::Pending
     }
-}
-
-fn has_command(frame: &v1::ClientFrame) -> bool {
-    let is_command = |it: &v1::Request| matches!(it.body, Some(v1::request::Body::Command(_)));
-    frame.requests.iter().any(is_command)
 }

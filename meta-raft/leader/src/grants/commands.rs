@@ -96,7 +96,7 @@ fn kept_directories(applied: &AppliedItem<'_>, effects: &Effects) -> Vec<u64> {
         return Vec::new();
     };
     let entries = op.entries();
-    let subject = applied.reply.attr.filter(|_| matches!(op, Op::SetAttr(_)));
+    let subject = applied.reply.attr.filter(|_| op.keeps_names_of_subject());
     let directory = subject.filter(|it| it.kind() == v1::FileKind::Directory);
     let named = (entries.iter().map(|it| it.0)).chain(directory.map(|it| it.ino));
     named

@@ -26,7 +26,7 @@ impl State {
     pub(in crate::session) fn keep_leases(&mut self, id: u64) {
         if let Some(pending) = self.pending.get_mut(&id)
             && let Some(op) = pending.op()
-            && (matches!(op, Op::SetAttr(_)) || !op.entries().is_empty())
+            && (op.keeps_names_of_subject() || !op.entries().is_empty())
         {
             self.read_leases.editing(op);
             pending.wish = Wish::ReadLease;
