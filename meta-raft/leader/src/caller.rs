@@ -131,6 +131,7 @@ fn refuse_with(body: &Body, is_admin: bool, is_read_only: bool) -> Option<FsErro
             ) => is_read_only.then_some(FsError::ReadOnly),
             Some(
                 Ask::ListSegments(_)
+                | Ask::Surveyed(_)
                 | Ask::CheckSegments(_)
                 | Ask::FindExtents(_)
                 | Ask::CheckRecords(_)

@@ -125,7 +125,6 @@ pub struct State {
 impl std::panic::UnwindSafe for State {}
 impl std::panic::RefUnwindSafe for State {}
 
-#[doc(hidden)]
 pub use self::DelegatedDirectories as Ahead;
 
 /// The state, and what wakes those who wait for it to change.

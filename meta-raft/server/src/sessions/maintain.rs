@@ -47,6 +47,10 @@ pub(super) async fn serve(
     let (state, id) = (&ctx.state, volume.id);
     let answer = match ask {
         Ask::ListSegments(ask) => Answer::Segments(list_segments(state, id, &ask)?),
+        Ask::Surveyed(survey) => {
+            state.surveyed(id, &survey, survey.live_percent_max);
+            Answer::Segments(v1::SegmentPage::default())
+        }
         Ask::CheckSegments(ask) => {
             if ask.ids.len() > PAGE_MAX {
                 return Ok(refusal(FsError::Invalid));
@@ -200,10 +204,7 @@ fn list_segments(
         (ask.segments_max as usize).min(PAGE_MAX),
     );
     let mut page = v1::SegmentPage::default();
-    let found = if let Some(survey) = &ask.surveyed {
-        state.surveyed(volume, survey, ask.live_percent_max);
-        Vec::new()
-    } else if ask.live_percent_max == 0 {
+    let found = if ask.live_percent_max == 0 {
         state.snapshot_view(|view| query::segments(view, volume, after, max))?
     } else {
         let found = state.segments_to_examine(volume, (after, max), ask.live_percent_max)?;

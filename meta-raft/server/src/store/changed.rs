@@ -183,6 +183,7 @@ mod tests {
             seq,
             only_changed,
             pending: pending.to_vec(),
+            ..v1::Surveyed::default()
         }
     }
 

@@ -237,6 +237,10 @@ impl SentPiece {
     }
 }
 
+// Released code relies on these, and the private fields no longer imply them.
+impl std::panic::UnwindSafe for Pieces {}
+impl std::panic::RefUnwindSafe for Pieces {}
+
 /// Uncommitted bytes of one file.
 #[derive(Debug, Default)]
 pub struct Pieces {

@@ -9,8 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use heliofs_proto::error::FsError;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 use heliofs_proto::v1::{self, maintain::Ask, maintained::Answer};
+use meta_client::ClientError;
 
 use super::plan::{Batch, Covered, FrameId, Policy, Reason, by_segment, is_sparse, to_merge};
 use super::{CompactError, Compacted, Compactor, Placed, find_page};
@@ -121,10 +123,11 @@ impl Survey {
         let session = compactor.session;
         match &mut self.cursor {
             &mut Cursor::Segments { after } => {
-                let page = self.list(compactor, after, None).await?;
+                let page = self.list(compactor, after).await?;
                 if after == 0 {
                     self.report = Some(v1::Surveyed {
                         seq: page.seq,
+                        live_percent_max: self.policy.live_percent_max,
                         ..v1::Surveyed::default()
                     });
                 }
@@ -164,7 +167,11 @@ impl Survey {
                 if let Some(mut report) = self.report.clone() {
                     report.pending.extend(&self.unreadable);
                     if report.pending.len() <= PENDING_MAX {
-                        self.list(compactor, u64::MAX, Some(report)).await?;
+                        match session.maintain(Ask::Surveyed(report)).await {
+                            // A leader of an earlier release remembers no surveys.
+                            Ok(_) | Err(ClientError::Verdict(FsError::Invalid)) => {}
+                            Err(error) => return Err(error.into()),
+                        }
                     }
                 }
                 self.cursor = Cursor::End;
@@ -178,13 +185,11 @@ impl Survey {
         &self,
         compactor: &Compactor<'_>,
         after: u64,
-        surveyed: Option<v1::Surveyed>,
     ) -> Result<v1::SegmentPage, CompactError> {
         let ask = Ask::ListSegments(v1::ListSegments {
             after,
             segments_max: BATCH as u32,
             live_percent_max: self.policy.live_percent_max,
-            surveyed,
         });
         match compactor.session.maintain(ask).await? {
             Answer::Segments(page) => Ok(page),
