@@ -220,3 +220,13 @@ async fn a_flock_stays_when_its_grant_overtakes_the_end_of_a_failed_upgrade() {
     drop(line);
     assert_eq!(fake.line().await.hello.locks.len(), 1);
 }
+
+#[tokio::test]
+async fn the_first_release_after_a_command_does_not_wait_for_another_request() {
+    let mut fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    let mut line = fake.line().await;
+    let _calls = spawn_creates(&session, 1);
+    line.requests(1).await;
+    assert!(!session.shared().state.lock().is_lingering);
+}
