@@ -134,6 +134,10 @@ fn a_disk_without_power_has_what_a_frozen_process_had_synced() {
     }
 }
 
+/// The sizes of a block and of a record's header in RocksDB's write-ahead log.
+const BLOCK: usize = 32 << 10;
+const HEADER: usize = 7;
+
 /// RocksDB's write-ahead logs of a node's log, oldest first.
 fn write_ahead_logs(data_dir: &Path) -> Vec<PathBuf> {
     let mut logs: Vec<_> = fs::read_dir(data_dir.join("log"))
@@ -147,6 +151,25 @@ fn write_ahead_logs(data_dir: &Path) -> Vec<PathBuf> {
     logs
 }
 
+/// A killed node's newest write-ahead log, after the zeros behind its records were cut off.
+fn newest_log(data_dir: &Path) -> PathBuf {
+    let newest = write_ahead_logs(data_dir).pop().unwrap();
+    let (mut log, mut end) = (fs::read(&newest).unwrap(), 0);
+    while let Some(&[.., low, high, 1..]) = log.get(end..end + HEADER) {
+        end += HEADER + usize::from(u16::from_le_bytes([low, high]));
+        if BLOCK - end % BLOCK < HEADER
+            && log
+                .get(end + HEADER..)
+                .is_some_and(|it| it.iter().any(|it| *it != 0))
+        {
+            end = end.next_multiple_of(BLOCK);
+        }
+    }
+    log.truncate(end);
+    fs::write(&newest, log).unwrap();
+    newest
+}
+
 /// What a crash leaves of a record that was being written: its beginning. Nobody was told that it is durable.
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -158,12 +181,8 @@ fn a_torn_last_record_is_cut_off_and_the_node_catches_up() {
     load.wait_for_more(100, Duration::from_secs(60));
     let victim = cluster.follower();
     cluster.kill_node(victim);
-    let newest = write_ahead_logs(&cluster.nodes[victim].data_dir)
-        .pop()
-        .unwrap();
+    let newest = newest_log(&cluster.nodes[victim].data_dir);
     // A header that promises some bytes, and fewer. No record leaves its block, whose rest is zeros if it has no room for a header.
-    const BLOCK: usize = 32 << 10;
-    const HEADER: usize = 7;
     let left = BLOCK - fs::metadata(&newest).unwrap().len() as usize % BLOCK;
     let mut torn = vec![0; if left < HEADER { left } else { 0 }];
     let promised = left.checked_sub(HEADER).unwrap_or(BLOCK).min(4000);
@@ -199,9 +218,7 @@ fn a_cut_end_of_one_log_costs_no_acknowledged_write() {
     load.wait_for_more(100, Duration::from_secs(60));
     let victim = cluster.follower();
     cluster.kill_node(victim);
-    let newest = write_ahead_logs(&cluster.nodes[victim].data_dir)
-        .pop()
-        .unwrap();
+    let newest = newest_log(&cluster.nodes[victim].data_dir);
     let length = fs::metadata(&newest).unwrap().len();
     OpenOptions::new()
         .write(true)
@@ -234,9 +251,7 @@ fn a_flipped_bit_in_the_middle_of_a_log_is_refused() {
     load.wait_for_more(100, Duration::from_secs(60));
     let victim = cluster.follower();
     cluster.kill_node(victim);
-    let log = write_ahead_logs(&cluster.nodes[victim].data_dir)
-        .pop()
-        .unwrap();
+    let log = newest_log(&cluster.nodes[victim].data_dir);
     let length = fs::metadata(&log).unwrap().len();
     let mut file = OpenOptions::new()
         .read(true)

@@ -1,7 +1,7 @@
 //! What a node keeps on disk: two RocksDB instances, so that the log's syncs and the state's flushes don't meet.
 //!
 //! - [`identity`]: which node this disk belongs to
-//! - [`log`]: `log/`: entries and vote, synced; `writer`: the thread that syncs; `torn`: drops a write that a power cut has torn
+//! - [`log`]: `log/`: entries and vote, synced; `writer`: the thread that syncs; `zeros`: lets it overwrite; `torn`: drops a write that a power cut has torn
 //! - [`state`]: `state-<n>/`: what the log has led to; no WAL, rebuilt from the log after a crash
 //! - [`view`]: reads of the replicated records; `emptied`: what its scans need not walk over
 //! - [`local`]: records of the cluster that no volume's history holds
@@ -49,6 +49,7 @@ mod torn;
 mod tuning;
 pub mod view;
 mod writer;
+mod zeros;
 
 pub(crate) use copy_state::is_needless;
 pub use log::LogStore;

@@ -264,7 +264,8 @@ async fn a_torn_tail_is_cut_and_damage_before_it_is_refused() {
     let torn = crashed(dir.path());
     let path = wal(torn.path());
     let bytes = std::fs::read(&path).unwrap();
-    std::fs::write(&path, &bytes[..bytes.len() - 3]).unwrap();
+    let end = bytes.iter().rposition(|it| *it != 0).unwrap();
+    std::fs::write(&path, &bytes[..end - 3]).unwrap();
     let opened = open(torn.path()).unwrap();
     assert_eq!(opened.last(), Some(log_id(48)));
     assert_eq!(indexes(&opened, 0, 100).await, (0..49).collect::<Vec<_>>());
@@ -273,8 +274,7 @@ async fn a_torn_tail_is_cut_and_damage_before_it_is_refused() {
     let rotten = crashed(dir.path());
     let path = wal(rotten.path());
     let mut bytes = std::fs::read(&path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 0x10;
+    bytes[end / 2] ^= 0x10;
     std::fs::write(&path, &bytes).unwrap();
     damaged(open(rotten.path()));
 }

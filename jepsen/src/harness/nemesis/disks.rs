@@ -138,8 +138,11 @@ fn spoil(directory: &Path, random: &mut StdRng) -> PathBuf {
             .is_some_and(|name| name.as_encoded_bytes().starts_with(b"LOG"))
     });
     let file = files.into_iter().max_by_key(|(length, _)| *length);
-    let (length, file) = file.expect("a node has files");
-    let at = random.random_range(0..length);
+    let (_, file) = file.expect("a node has files");
+    // The log ends in zeros, whose damage would test little.
+    let content = std::fs::read(&file).expect("a file of a node that is killed can be read");
+    let last = content.iter().rposition(|it| *it != 0).unwrap_or(0);
+    let at = random.random_range(0..=last as u64);
     let open = File::options().read(true).write(true).open(&file);
     let mut byte = [0];
     let flipped = open.and_then(|open| {

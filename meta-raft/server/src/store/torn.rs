@@ -3,6 +3,7 @@
 //! RocksDB either rejects a last record with a wrong checksum, or drops everything behind the first
 //! bad one. The log's writer syncs each record before it begins the next, so only the last one can be
 //! unfinished. It is then cut short, or its missing sectors read as zeros. All else is damage.
+//! A log may also end in [zeros](super::zeros) that no write has reached.
 //!
 //! The format is described in RocksDB's `db/log_format.h`.
 
@@ -29,9 +30,28 @@ const SECTOR: usize = 512;
 
 /// A record whose fragments are all valid.
 struct Record {
-    /// Its first bytes. In a write-ahead log, they are the sequence number of its first operation.
-    start: [u8; 8],
+    /// Its first bytes. In a write-ahead log, they number its operations.
+    start: [u8; 12],
     end: usize,
+}
+
+impl Record {
+    /// The sequence number of its first operation.
+    fn sequence(&self) -> u64 {
+        let [sequence @ .., _, _, _, _] = self.start;
+        u64::from_le_bytes(sequence)
+    }
+
+    /// That of the next record.
+    fn next_sequence(&self) -> u64 {
+        let [.., a, b, c, d] = self.start;
+        self.sequence()
+            .wrapping_add(u32::from_le_bytes([a, b, c, d]).into())
+    }
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().all(|it| *it == 0)
 }
 
 /// The type and the content of the valid fragment at `at`.
@@ -59,7 +79,7 @@ fn skip_padding(at: usize) -> usize {
 }
 
 fn record(file: &[u8], mut at: usize) -> Option<Record> {
-    let (mut start, mut filled, mut expected) = ([0; 8], 0, [FIRST, FULL]);
+    let (mut start, mut filled, mut expected) = ([0; 12], 0, [FIRST, FULL]);
     loop {
         at = skip_padding(at);
         let (kind, content) = fragment(file, at).filter(|it| expected.contains(&it.0))?;
@@ -82,7 +102,6 @@ fn last_intact(file: &[u8]) -> Option<(usize, Record)> {
 
 /// Whether the bytes from `from` on are one record that lacks only its end or whole sectors.
 fn is_unfinished(file: &[u8], from: usize) -> bool {
-    let is_zero = |bytes: &[u8]| bytes.iter().all(|it| *it == 0);
     let lacks_sector = |start: usize, end: usize| {
         let mut sectors = (start / SECTOR * SECTOR..end).step_by(SECTOR);
         sectors.any(|at| is_zero(&file[at.max(from)..file.len().min(at + SECTOR)]))
@@ -128,13 +147,12 @@ fn judge(file: &[u8], is_log: bool) -> Verdict {
         last.as_ref()
             .filter(|_| is_log)
             .is_none_or(|(last_at, last)| {
-                let operations =
-                    u64::from_le_bytes(found.start).checked_sub(u64::from_le_bytes(last.start));
+                let operations = found.sequence().checked_sub(last.sequence());
                 operations.is_some_and(|it| it <= (at - last_at) as u64)
             })
     };
     let is_valid = |at| record(file, at).is_some_and(|it| is_own(at, it));
-    if intact == file.len() {
+    if intact == file.len() || is_log && is_zero(&file[intact..]) {
         Verdict::Whole
     } else if is_unfinished(file, intact) && !(intact..file.len()).any(is_valid) {
         Verdict::Torn(intact)
@@ -168,7 +186,7 @@ fn torn_manifest(database: &Path) -> Result<Cuts, OpenError> {
 }
 
 /// The write-ahead logs, the oldest first.
-fn logs(database: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn logs(database: &Path) -> io::Result<Vec<PathBuf>> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(database)? {
         let path = entry?.path();
@@ -188,13 +206,26 @@ fn torn_logs(database: &Path) -> Result<Cuts, OpenError> {
         ))
     };
     let mut cuts = Cuts::new();
+    // A log that ends in zeros, where they begin, and the sequence number that must come next.
+    let mut open_end: Option<(PathBuf, usize, u64)> = None;
     for path in logs(database).map_err(OpenError::io("list the log's files"))? {
         let file = read(&path)?;
-        if let Some((earlier, at)) = cuts.first().filter(|_| record(&file, 0).is_some()) {
-            return Err(damaged(earlier, *at));
+        if let Some(first) = record(&file, 0) {
+            if let Some((earlier, at)) = cuts.first() {
+                return Err(damaged(earlier, *at));
+            }
+            if let Some((earlier, at, next)) = open_end.take()
+                && next != first.sequence()
+            {
+                return Err(damaged(&earlier, at));
+            }
         }
         match judge(&file, true) {
-            Verdict::Whole => {}
+            Verdict::Whole => {
+                if let Some((_, last)) = last_intact(&file).filter(|it| it.1.end < file.len()) {
+                    open_end = Some((path, last.end, last.next_sequence()));
+                }
+            }
             Verdict::Torn(length) => cuts.push((path, length)),
             Verdict::Damaged(at) => return Err(damaged(&path, at)),
         }

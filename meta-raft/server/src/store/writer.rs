@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::io_error;
 use super::log::{COMMITTED, PURGED, START, Shared, VOTE, entry_key};
 use super::seal::Seal;
+use super::zeros::Zeros;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::wire::{entry_to_wire, log_id_to_wire, vote_to_wire};
 
@@ -62,6 +63,7 @@ struct Batch {
     completions: Vec<Completion>,
     committed: Option<LogId>,
     stop: Option<Done>,
+    zeros: Zeros,
 }
 
 /// Runs until told to stop or until all senders are gone.
@@ -167,6 +169,12 @@ impl Batch {
         // Also if nobody waits, because `torn` relies on there being one unsynced record at most.
         options.set_sync(!Bug::UnsyncedLog.is_planted());
         let batch = std::mem::take(&mut self.batch);
+        if failed.is_none()
+            && let Err(error) = self.zeros.prepare(shared.db.path(), batch.size_in_bytes())
+        {
+            // The write reports a disk that is full or broken.
+            tracing::debug!(%error, "cannot extend the log ahead of its writes");
+        }
         let result = match failed {
             Some(kind) => Err(std::io::Error::new(
                 *kind,

@@ -122,6 +122,32 @@ fn only_the_torn_record_is_dropped_and_not_if_a_later_file_has_records() {
 }
 
 #[test]
+fn zeros_behind_the_records_change_no_verdict() {
+    let (_directory, log, ends) = database(&values(&[100, 9000, 9000]));
+    let whole = [fs::read(log).unwrap(), vec![0; 3 * BLOCK]].concat();
+    assert_eq!(judge_log(&whole), Verdict::Whole);
+    for (page, expected) in [(1, Verdict::Damaged(ends[0])), (3, Verdict::Torn(ends[1]))] {
+        let mut file = whole.clone();
+        file[page * PAGE..][..PAGE].fill(0);
+        assert_eq!(judge_log(&file), expected);
+    }
+    let mut file = whole;
+    file[ends[2] - 1] ^= 1;
+    assert_eq!(judge_log(&file), Verdict::Damaged(ends[1]));
+}
+
+#[test]
+fn an_earlier_log_may_end_in_zeros_unless_they_have_replaced_a_record() {
+    let (directory, log, ends) = database(&values(&[10, 10, 10]));
+    let file = fs::read(&log).unwrap();
+    fs::write(directory.path().join("999999.log"), &file[ends[1]..]).unwrap();
+    for (end, is_whole) in [(ends[1], true), (ends[0], false)] {
+        fs::write(&log, [&file[..end], &[0; PAGE]].concat()).unwrap();
+        assert_eq!(drop_from_logs(directory.path()).is_ok(), is_whole);
+    }
+}
+
+#[test]
 fn the_log_of_an_open_database_is_not_changed() {
     let directory = TempDir::new().unwrap();
     let _db = DB::open_default(directory.path()).unwrap();
