@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{ClusterId, Position, SessionId, VolumeId};
+use heliofs_proto::task::{LOCK_PATIENCE, long_work};
 use heliofs_proto::v1;
 use meta_core::{Corruption, query};
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -89,7 +90,8 @@ impl VolumeSessions {
 
     /// The soft state. Held for moments only, never over a wait.
     pub fn soft(&self) -> MutexGuard<'_, VolumeState> {
-        self.soft.lock()
+        let locked = self.soft.try_lock_for(LOCK_PATIENCE);
+        locked.unwrap_or_else(|| long_work(|| self.soft.lock()))
     }
 
     /// A session of a mirror, which is soft state alone: nothing of it may be in the records, which are the source's. `session`

@@ -5,6 +5,7 @@
 //!   [`status`]: how failures look
 //! - `backups`: settings, marks and state of backups; `holds`: what held dumps retain; `health`: checks of buckets
 //! - `evict`: ends the sessions of clients; `clock`: accepts a clock that has jumped back
+//! - `offloaded`: runs all services but that of sessions beside the commit thread
 //! - elsewhere: [`crate::sessions::attach`], [`crate::changelog`], and between nodes [`crate::raft::service`]
 
 pub mod admin;
@@ -22,6 +23,7 @@ mod loads;
 mod meta_stores;
 pub mod mirrors;
 mod objects;
+mod offloaded;
 mod regions;
 
 use std::sync::Arc;
@@ -40,6 +42,7 @@ use heliofs_proto::v1::sessions_server::SessionsServer;
 pub use meta_leader::status;
 use tonic::service::Routes;
 
+use self::offloaded::Offloaded;
 use crate::auth::Guarded;
 use crate::changelog::ChangelogService;
 use crate::context::NodeContext;
@@ -124,13 +127,15 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     let follow = ChangelogServer::new(follow).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let authority = || node.authority.clone();
     let routes = Routes::new(Guarded::new(sessions, authority()))
-        .add_service(Guarded::new(admin, authority()))
-        .add_service(Guarded::new(backups, authority()))
-        .add_service(Guarded::new(clients, authority()))
-        .add_service(Guarded::new(clock, authority()))
-        .add_service(Guarded::new(health, authority()))
-        .add_service(Guarded::new(lineage, authority()).accepting_origins(node.state.clone()))
-        .add_service(Guarded::new(regions, authority()))
-        .add_service(Guarded::new(follow, authority()));
+        .add_service(Offloaded::new(Guarded::new(admin, authority())))
+        .add_service(Offloaded::new(Guarded::new(backups, authority())))
+        .add_service(Offloaded::new(Guarded::new(clients, authority())))
+        .add_service(Offloaded::new(Guarded::new(clock, authority())))
+        .add_service(Offloaded::new(Guarded::new(health, authority())))
+        .add_service(Offloaded::new(
+            Guarded::new(lineage, authority()).accepting_origins(node.state.clone()),
+        ))
+        .add_service(Offloaded::new(Guarded::new(regions, authority())))
+        .add_service(Offloaded::new(Guarded::new(follow, authority())));
     (routes, shown)
 }

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 
@@ -61,7 +61,7 @@ use crate::store::{LogStore, OpenError, State};
 
 /// HTTP/2 windows: several of the largest messages, so that flow control never stalls a stream of small frames.
 const WINDOW_BYTES: u32 = 16 << 20;
-/// Connections of clients that share Raft's runtime, which saves each request two thread switches.
+/// Connections of clients that share Raft's thread, which saves each request two thread switches.
 /// Tasks have no priorities, so behind those of a whole fleet, heartbeats would time out.
 const CONNECTIONS_BESIDE_RAFT_MAX: usize = 64;
 /// How long tasks and calls may take to end at shutdown before they are cut off.
@@ -155,7 +155,7 @@ fn raft_config(config: &NodeConfig) -> Result<Config, StartError> {
 impl Node {
     /// Opens the stores, starts Raft and serves. A node that belongs to no cluster yet waits to be formed or added.
     pub fn start(config: NodeConfig) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(config, None))
+        Box::pin(Self::open(config, None, None))
     }
 
     /// Like [`Self::start`], but serves all except a few clients on the runtime `overflow`,
@@ -165,18 +165,36 @@ impl Node {
         config: NodeConfig,
         overflow: Handle,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::open(config, Some(overflow)))
+        Box::pin(Self::open(config, None, Some(overflow)))
     }
 
-    async fn open(config: NodeConfig, overflow: Option<Handle>) -> Result<Self, StartError> {
+    /// Like [`Self::start`], but runs Raft and the sessions of a few clients on the runtime
+    /// `commits`, and all else on the current one. With a single worker in `commits`, a commit needs
+    /// the fewest thread switches. That runtime must outlive the node.
+    #[doc(hidden)]
+    pub fn start_with_commit_thread(
+        config: NodeConfig,
+        commits: Handle,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::open(config, Some(commits), None))
+    }
+
+    async fn open(
+        config: NodeConfig,
+        commits: Option<Handle>,
+        overflow: Option<Handle>,
+    ) -> Result<Self, StartError> {
+        let commits = commits.unwrap_or_else(Handle::current);
         let bearer = TokenBearer::new(&config.token)?;
         let raft_config = Arc::new(raft_config(&config)?);
         let listen_error = |source| StartError::Listen {
             address: config.listen,
             source,
         };
-        let listener = TcpListener::bind(config.listen)
-            .await
+        let bound = commits.spawn_boxed(TcpListener::bind(config.listen)).await;
+        let listener = bound
+            .map_err(std::io::Error::other)
+            .flatten()
             .map_err(listen_error)?;
         // All clients connect at once after an election. With the default backlog of 128, the kernel
         // would drop most of them, and they would retry only after a second.
@@ -215,15 +233,18 @@ impl Node {
         );
         dialer.log = Some(log.clone());
         let machine = StateMachine::new(state.clone(), observers.clone());
-        let raft = Raft::build(
+        let building = Raft::build(
             identity.node,
             raft_config,
             dialer.clone(),
             log.clone(),
             machine,
-        )
-        .await
-        .map_err(|error| StartError::Raft(error.to_string()))?;
+        );
+        // Raft's tasks start where it is built.
+        let built = AbortOnDropHandle::new(commits.spawn_boxed(building)).await;
+        let raft = built
+            .map_err(|error| StartError::Raft(error.to_string()))?
+            .map_err(|error| StartError::Raft(error.to_string()))?;
 
         // Raft has replayed the log by now.
         let heads = state
@@ -236,7 +257,8 @@ impl Node {
         let cancel = CancellationToken::new();
         let tasks = TaskTracker::new();
         let fences = Fences::new(state.fenced());
-        let proposer = Proposer::with_clock(raft.clone(), fences.clone(), state.clock().clone());
+        let clock = state.clock().clone();
+        let proposer = Proposer::on(commits.clone(), raft.clone(), fences.clone(), clock);
         let peers = Peers::new(dialer.clone(), state.clone());
         let reads = ReadGate::new(raft.clone(), peers, config.reads, patience);
         let authority = Authority::new(&config.token, state.objects(), reads.clone());
@@ -345,31 +367,33 @@ impl Node {
             // Before it stopped, this node may have promised a leader not to vote for others for so long.
             tokio::time::sleep(context.config.raft.election_max).await;
         }
-        raft.run();
+        {
+            let _commits = commits.enter();
+            raft.run();
+        }
 
         let (close, abort) = (CancellationToken::new(), CancellationToken::new());
         let incoming = accept(listener, context.config.tls.clone(), Protocol::Http2);
         let (first, others) = overflow::split(incoming, CONNECTIONS_BESIDE_RAFT_MAX);
         let overflow = overflow.unwrap_or_else(Handle::current);
-        let servers =
-            [(Handle::current(), first), (overflow, others)].map(|(runtime, incoming)| {
-                let abort = abort.clone();
-                let incoming = incoming.map_ok(move |io| Connection::new(io, &abort));
-                let serving = Server::builder()
-                    .initial_stream_window_size(WINDOW_BYTES)
-                    .initial_connection_window_size(WINDOW_BYTES)
-                    .max_concurrent_streams(None)
-                    .http2_keepalive_interval(Some(Duration::from_secs(10)))
-                    .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-                    .layer(InterceptorLayer::new(Caller::admit))
-                    .add_routes(routes.clone())
-                    .serve_with_incoming_shutdown(incoming, close.clone().cancelled_owned());
-                runtime.spawn_boxed(async move {
-                    if let Err(error) = serving.await {
-                        tracing::error!(%error, "the listener failed");
-                    }
-                })
-            });
+        let servers = [(commits, first), (overflow, others)].map(|(runtime, incoming)| {
+            let abort = abort.clone();
+            let incoming = incoming.map_ok(move |io| Connection::new(io, &abort));
+            let serving = Server::builder()
+                .initial_stream_window_size(WINDOW_BYTES)
+                .initial_connection_window_size(WINDOW_BYTES)
+                .max_concurrent_streams(None)
+                .http2_keepalive_interval(Some(Duration::from_secs(10)))
+                .http2_keepalive_timeout(Some(Duration::from_secs(10)))
+                .layer(InterceptorLayer::new(Caller::admit))
+                .add_routes(routes.clone())
+                .serve_with_incoming_shutdown(incoming, close.clone().cancelled_owned());
+            runtime.spawn_boxed(async move {
+                if let Err(error) = serving.await {
+                    tracing::error!(%error, "the listener failed");
+                }
+            })
+        });
         tracing::info!(node = identity.node, address = %context.address, "started");
         Ok(Self {
             context,

@@ -20,6 +20,7 @@ use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::clock::ClusterClock;
@@ -46,6 +47,18 @@ const GATHER_EXTENDED_MAX: Duration = Duration::from_millis(4);
 const GATHER_SKIPS_MAX: u32 = 64;
 
 type Waiter = oneshot::Sender<Result<Proposed, ProposeError>>;
+
+/// Whether the caller of `item` is likely to propose again as soon as it has its reply. Drivers rest
+/// between their steps. A program that has just waited for an upload is about to wait for another,
+/// or for the lock of a directory in which another thread creates a file.
+fn may_return(item: &v1::LogItem) -> bool {
+    let Some(Item::Command(command)) = &item.item else {
+        return false;
+    };
+    let has_uploaded =
+        matches!(&command.op, Some(v1::command::Op::Commit(it)) if !it.segments.is_empty());
+    command.session != 0 && !has_uploaded
+}
 
 struct Waiting {
     item: v1::LogItem,
@@ -84,6 +97,8 @@ impl Gather {
 struct Queue {
     waiting: VecDeque<Waiting>,
     in_flight: usize,
+    /// Those of them with a caller that [`may_return`].
+    awaited: usize,
     gather: Gather,
     /// Entries to be sent, in the log's order. Whoever comes first sends them.
     formed: VecDeque<Vec<Waiting>>,
@@ -96,7 +111,7 @@ struct Shared {
     fences: Fences,
     clock: ClusterClock,
     queue: Mutex<Queue>,
-    runtime: tokio::runtime::Handle,
+    runtime: Handle,
 }
 
 /// Proposes items for the log; cheap to clone.
@@ -108,17 +123,17 @@ pub struct Proposer {
 impl Proposer {
     /// Must be called within the runtime that is to carry the proposals.
     pub fn new(raft: Raft, fences: Fences) -> Self {
-        Self::with_clock(raft, fences, ClusterClock::default())
+        Self::on(Handle::current(), raft, fences, ClusterClock::default())
     }
 
-    pub(crate) fn with_clock(raft: Raft, fences: Fences, clock: ClusterClock) -> Self {
+    pub(crate) fn on(runtime: Handle, raft: Raft, fences: Fences, clock: ClusterClock) -> Self {
         Self {
             shared: Arc::new(Shared {
                 raft,
                 fences,
                 clock,
                 queue: Mutex::default(),
-                runtime: tokio::runtime::Handle::current(),
+                runtime,
             }),
         }
     }
@@ -187,13 +202,9 @@ impl Queue {
     fn next_batch(&mut self) -> Option<Vec<Waiting>> {
         let gather = &mut self.gather;
         // One at a time while callers come back together; else what comes in between would wait for a whole round.
-        let room = if gather.skips == 0 {
-            1
-        } else {
-            ENTRIES_IN_FLIGHT_MAX
-        };
-        if self.waiting.is_empty() || self.in_flight >= room || self.waiting.len() < gather.expected
-        {
+        let has_room =
+            self.in_flight < ENTRIES_IN_FLIGHT_MAX && (gather.skips > 0 || self.awaited == 0);
+        if self.waiting.is_empty() || !has_room || self.waiting.len() < gather.expected {
             return None;
         }
         if std::mem::take(&mut gather.expected) > 0 {
@@ -209,7 +220,9 @@ impl Queue {
             items += 1;
         }
         self.in_flight += 1;
-        Some(self.waiting.drain(..items).collect())
+        let batch: Vec<Waiting> = self.waiting.drain(..items).collect();
+        self.awaited += usize::from(batch.iter().any(|it| may_return(&it.item)));
+        Some(batch)
     }
 
     /// Forms the next entry, if it is time to: then it is to be sent.
@@ -236,10 +249,11 @@ impl Queue {
         self.take_formed()
     }
 
-    /// An entry is done and `callers` of sessions were answered. `Some`: the next one waits for them; call
+    /// An entry is done and `callers` that may return were answered. `Some`: the next one waits for them; call
     /// [`Shared::time`] with this.
     fn completed(&mut self, callers: usize, took: Duration, now: Instant) -> Option<u64> {
         self.in_flight -= 1;
+        self.awaited -= usize::from(callers > 0);
         let gather = &mut self.gather;
         if gather.skips > 0 {
             gather.skips -= 1;
@@ -247,7 +261,7 @@ impl Queue {
         }
         let here = self.waiting.len();
         let expected = (callers + here).min(BATCH_ITEMS_MAX);
-        if self.in_flight > 0 || expected < 2 || here >= expected {
+        if self.awaited > 0 || expected < 2 || here >= expected {
             return None;
         }
         gather.expected = expected;
@@ -334,9 +348,8 @@ impl Shared {
             .into_iter()
             .map(|waiting| (waiting.item, waiting.waiter))
             .unzip();
-        let from_session = |item: &&v1::LogItem| matches!(&item.item, Some(Item::Command(command)) if command.session != 0);
         let mut in_flight = InFlight {
-            callers: items.iter().filter(from_session).count(),
+            callers: items.iter().filter(|it| may_return(it)).count(),
             waiters,
             sent: Instant::now(),
             shared: Arc::downgrade(self),
@@ -355,7 +368,7 @@ impl Shared {
 /// An entry on its way. Dropped, answered or not, it makes room for the next.
 struct InFlight {
     waiters: Vec<Waiter>,
-    /// How many of them are sessions'; drivers rest between their steps.
+    /// How many of them [`may_return`].
     callers: usize,
     sent: Instant,
     shared: Weak<Shared>,
@@ -429,8 +442,20 @@ mod tests {
     impl Queue {
         /// A caller comes; its answer is nobody's matter here.
         fn push(&mut self, bytes: usize) {
+            self.push_op(bytes, None);
+        }
+
+        fn push_op(&mut self, bytes: usize, op: Option<v1::command::Op>) {
+            let command = v1::Command {
+                session: 1,
+                op,
+                ..Default::default()
+            };
             self.waiting.push_back(Waiting {
-                item: v1::LogItem::default(),
+                item: v1::LogItem {
+                    item: Some(Item::Command(command)),
+                    ..Default::default()
+                },
                 bytes,
                 waiter: oneshot::channel().0,
             });
@@ -511,6 +536,21 @@ mod tests {
     }
 
     #[test]
+    fn a_create_waits_neither_for_the_commit_of_an_upload_nor_for_its_caller() {
+        let mut queue = Queue::default();
+        let commit = v1::Commit {
+            segments: vec![v1::Segment::default()],
+            ..Default::default()
+        };
+        queue.push_op(1, Some(v1::command::Op::Commit(commit)));
+        assert_eq!(queue.come(0), Some(1));
+        assert_eq!(queue.come(1), Some(1), "it overlaps the commit");
+        assert_eq!(queue.done(0), None);
+        assert_eq!(queue.done(1), None);
+        assert_eq!(queue.come(1), Some(1));
+    }
+
+    #[test]
     fn a_caller_alone_never_waits() {
         let mut queue = Queue::default();
         for _ in 0..3 {
@@ -530,7 +570,7 @@ mod tests {
                 assert_eq!(queue.come(1), None);
                 queue.waited(wait);
                 assert_eq!(queue.come(0), Some(1), "nobody waits for longer");
-                assert_eq!(queue.done(0), None);
+                assert_eq!(queue.done(1), None);
             }
         }
         // The entry of one that came counts as one that did not wait.

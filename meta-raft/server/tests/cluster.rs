@@ -1,5 +1,6 @@
 //! Three nodes in one process: elections, restarts, snapshots, identity, digests.
 
+mod commit_thread;
 mod images;
 mod joining;
 mod shutdown;

@@ -44,7 +44,12 @@ impl ApplyObserver for Stall {
             return;
         };
         stalled.send(()).unwrap();
-        tokio::task::block_in_place(|| resume.recv().unwrap_err());
+        if tokio::runtime::Handle::current().metrics().num_workers() == 1 {
+            // The node itself must keep its commit thread free.
+            resume.recv().unwrap_err();
+        } else {
+            tokio::task::block_in_place(|| resume.recv().unwrap_err());
+        }
     }
 }
 

@@ -239,12 +239,12 @@ pub(crate) fn run(options: Options, json: bool, verbose: u8) -> Outcome {
     let init = options.init;
     let resolved = options.resolve()?;
     let main = runtime(service_threads())?;
-    let overflow = runtime(service_threads())?;
+    let commits = runtime(1)?;
     main.block_on(async {
         let mut signals = Stop::catch()?;
         let ready = || service_manager::tell(service_manager::READY);
         let stop = told_to_stop(&mut signals);
-        serve(resolved, overflow.handle().clone(), init, json, ready, stop).await
+        serve(resolved, commits.handle().clone(), init, json, ready, stop).await
     })
 }
 
@@ -257,7 +257,7 @@ async fn told_to_stop(signals: &mut Stop) {
 /// Runs one node until `stop`; `ready` is called when it answers.
 async fn serve(
     resolved: Resolved,
-    overflow: Handle,
+    commits: Handle,
     init: bool,
     json: bool,
     ready: impl FnOnce(),
@@ -274,7 +274,7 @@ async fn serve(
         inline_rate,
     } = resolved;
     let (id, tls) = (config.node_id, config.tls.clone());
-    let node = start(config, lineage_interval, overflow).await?;
+    let node = start(config, lineage_interval, commits).await?;
     if let Some(rate) = inline_rate {
         node.shown().hub.set_inline_rate(rate);
     }

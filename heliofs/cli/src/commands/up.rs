@@ -72,7 +72,9 @@ pub(crate) fn run(options: &Options, json: bool, verbose: u8) -> Outcome {
         std::fs::create_dir_all(&options.mount)
             .while_(format_args!("create {}", options.mount.display()))?;
     }
-    let outcome = runtime(service_threads())?.block_on(serve(options, &data_dir, log_file, json));
+    let commits = runtime(1)?;
+    let serving = serve(options, &data_dir, log_file, commits.handle().clone(), json);
+    let outcome = runtime(service_threads())?.block_on(serving);
     if created && let Err(error) = std::fs::remove_dir(&options.mount) {
         tracing::debug!(%error, "cannot remove the mount point");
     }
@@ -109,7 +111,13 @@ fn suggest_flag(failure: Failure) -> Failure {
     failure.hint(hint)
 }
 
-async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool) -> Outcome {
+async fn serve(
+    options: &Options,
+    data_dir: &Path,
+    log_file: PathBuf,
+    commits: tokio::runtime::Handle,
+    json: bool,
+) -> Outcome {
     let mut stop = Stop::catch()?;
     let (token, token_file) = token(data_dir)?;
     let mount_point =
@@ -125,9 +133,7 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
     config.raft.heartbeat = std::time::Duration::from_millis(50);
     config.raft.election_min = std::time::Duration::from_millis(150);
     config.raft.election_max = std::time::Duration::from_millis(300);
-    // A single node has no heartbeats that its clients could delay.
-    let overflow = tokio::runtime::Handle::current();
-    let node = node::start(config, heliofs_backup::upload::CHECK_EVERY, overflow).await?;
+    let node = node::start(config, heliofs_backup::upload::CHECK_EVERY, commits).await?;
     node::regions::stand_by(&node, &token);
     let outcome = async {
         let address = node.local_addr().to_string();

@@ -44,11 +44,11 @@ pub(crate) fn hint(why: &str) -> &'static str {
 pub(crate) async fn start(
     config: NodeConfig,
     lineage_interval: std::time::Duration,
-    overflow: Handle,
+    commits: Handle,
 ) -> Outcome<Node> {
     let directory = config.data_dir.clone();
     let listen = config.listen;
-    let started = Node::start_with_overflow(config, overflow).await;
+    let started = Node::start_with_commit_thread(config, commits).await;
     let started = started.map_err(|error| {
         let failure = Failure::new(format!(
             "cannot start the node in {} at {listen}: {error}",

@@ -4,6 +4,8 @@ use std::io;
 use std::time::Instant;
 
 use futures::{FutureExt, Stream, StreamExt};
+use heliofs_proto::task::long_work;
+use heliofs_proto::v1::{command::Op, log_item::Item};
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use tokio::task::spawn_blocking;
@@ -14,7 +16,7 @@ use super::types::{
 };
 use crate::observer::Observers;
 use crate::store::State;
-use crate::store::group::{pinned, stands_alone};
+use crate::store::group::{items, pinned, stands_alone};
 
 /// Entries applied as one group at most: bounds memory when a long log is applied again.
 const GROUP_ENTRIES_MAX: usize = 512;
@@ -22,6 +24,40 @@ const GROUP_ENTRIES_MAX: usize = 512;
 /// Bytes of entries at which a group is full: tens of milliseconds of work. Whoever waits for the state, or for the thread that
 /// applies, waits that long; above it groups gain nothing.
 const GROUP_BYTES_MAX: usize = 128 << 10;
+
+/// The work that a group may take on the commit thread, counted in plain commands. That is well
+/// under a millisecond, and above it a thread switch costs little in comparison.
+const BRIEF_COMMANDS_MAX: usize = 16;
+const EXTENTS_PER_COMMAND: usize = 8;
+
+/// Whether a group has only a few commands, and each of them touches only a few records.
+fn is_brief(entries: &[Entry]) -> bool {
+    let work = |item: &Item| match item {
+        Item::Beat(_) => Some(1),
+        Item::Command(command) => match command.op.as_ref()? {
+            Op::Commit(commit) => {
+                let files = commit.files.iter();
+                Some(
+                    files
+                        .map(|it| 1 + it.extents.len() / EXTENTS_PER_COMMAND)
+                        .sum(),
+                )
+            }
+            Op::Create(_)
+            | Op::Link(_)
+            | Op::Unlink(_)
+            | Op::Rename(_)
+            | Op::SetAttr(_)
+            | Op::SetXattr(_)
+            | Op::RemoveXattr(_)
+            | Op::Reserve(_) => Some(1),
+            _ => None,
+        },
+        Item::Local(_) | Item::Replay(_) => None,
+    };
+    let total: Option<usize> = entries.iter().flat_map(items).map(work).sum();
+    total.is_some_and(|it| it <= BRIEF_COMMANDS_MAX)
+}
 
 /// Applies the log to the state.
 pub struct StateMachine {
@@ -36,6 +72,18 @@ impl StateMachine {
     }
 
     fn apply_group(
+        &self,
+        entries: &[Entry],
+        responders: Vec<Option<ApplyResponder<TypeConfig>>>,
+    ) -> io::Result<()> {
+        if is_brief(entries) {
+            self.apply_here(entries, responders)
+        } else {
+            long_work(|| self.apply_here(entries, responders))
+        }
+    }
+
+    fn apply_here(
         &self,
         entries: &[Entry],
         responders: Vec<Option<ApplyResponder<TypeConfig>>>,
@@ -96,7 +144,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     self.apply_group(&group, std::mem::take(&mut responders))?;
                     group.clear();
                     for volume in pins {
-                        self.state.hold_pin(volume)?;
+                        long_work(|| self.state.hold_pin(volume))?;
                     }
                 } else if !alone && group.len() < GROUP_ENTRIES_MAX && group_bytes < GROUP_BYTES_MAX
                 {

@@ -142,7 +142,7 @@ impl AppliedGroup<'_> {
     }
 }
 
-fn items(entry: &Entry) -> impl Iterator<Item = &Item> {
+pub(crate) fn items(entry: &Entry) -> impl Iterator<Item = &Item> {
     let batch = match &entry.payload {
         // What can't be decoded is reported when it is applied.
         EntryPayload::Normal(data) => data.batch().ok(),

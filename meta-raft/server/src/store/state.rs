@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use heliofs_proto::ids::{ClusterId, Position, SegmentId, UnixNanos, VolumeId};
 use heliofs_proto::planted::Bug;
+use heliofs_proto::task::{LOCK_PATIENCE, long_work};
 use heliofs_proto::v1;
 use meta_core::{Corruption, Sums, View, query};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -132,7 +133,18 @@ impl Generation {
     }
 
     pub(super) fn write(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
-        self.db.write_opt(batch, &without_wal())
+        let mut at_once = without_wal();
+        at_once.set_no_slowdown(true);
+        match self
+            .db
+            .write_opt(WriteBatch::from_data(batch.data()), &at_once)
+        {
+            // RocksDB has written nothing, because it stalls writes until it has flushed or compacted.
+            Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => {
+                long_work(|| self.db.write_opt(batch, &without_wal()))
+            }
+            written => written,
+        }
     }
 
     pub(super) fn flush(&self) -> Result<(), rocksdb::Error> {
@@ -424,7 +436,9 @@ impl State {
     }
 
     pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.inner.memory.lock()
+        let memory = &self.inner.memory;
+        let locked = memory.try_lock_for(LOCK_PATIENCE);
+        locked.unwrap_or_else(|| long_work(|| memory.lock()))
     }
 
     /// A volume; the memory is locked for as long as it is held.

@@ -51,10 +51,10 @@ pub(super) fn run(options: &Options, json: bool) -> Outcome {
         for (name, node) in nodes {
             let ((ready, started), stop) = (oneshot::channel::<()>(), stop.clone());
             starting.push(started);
-            let served = move |overflow| {
+            let served = move |commits| {
                 serve(
                     node,
-                    overflow,
+                    commits,
                     init,
                     json,
                     || drop(ready),
@@ -77,9 +77,9 @@ pub(super) fn run(options: &Options, json: bool) -> Outcome {
     })
 }
 
-fn named_runtime(name: String) -> Outcome<Runtime> {
+fn named_runtime(name: String, threads: usize) -> Outcome<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(service_threads())
+        .worker_threads(threads)
         .on_thread_start(move || log::name_store(&name))
         .enable_all()
         .build()
@@ -91,9 +91,9 @@ fn on_own_threads<F: Future<Output = Outcome>>(
     node: impl FnOnce(Handle) -> F,
 ) -> Outcome {
     log::name_store(&name);
-    let main = named_runtime(name.clone())?;
-    let overflow = named_runtime(name)?;
-    let ended = main.block_on(node(overflow.handle().clone()));
+    let main = named_runtime(name.clone(), service_threads())?;
+    let commits = named_runtime(name, 1)?;
+    let ended = main.block_on(node(commits.handle().clone()));
     ended.inspect_err(|failure| {
         tracing::error!(
             why = failure.message(),
