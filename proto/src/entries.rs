@@ -1,8 +1,11 @@
-//! The directory entries that a command names. A client and the leader must agree on them.
+//! What a command names, removes and writes. A client and the leader must agree on that.
 
 use bytes::Bytes;
 
-use crate::v1::command::Op;
+use crate::v1::{self, command::Op};
+
+/// An open returns this many extents at most, and so does a lease that comes with a commit.
+const LEASED_EXTENTS_MAX: usize = 64;
 
 impl Op {
     /// The entries that a namespace operation adds, removes or replaces, as directory and name.
@@ -25,5 +28,33 @@ impl Op {
             self,
             Self::SetAttr(_) | Self::SetXattr(_) | Self::RemoveXattr(_) | Self::Rename(_)
         )
+    }
+
+    /// The inode that has lost its last name by this command, if the reply names one.
+    #[doc(hidden)]
+    pub fn orphan(&self, reply: &v1::Reply) -> Option<v1::Attr> {
+        match self {
+            _ if !reply.orphaned => None,
+            Self::Unlink(_) | Self::RemoveTree(_) => reply.attr,
+            Self::Put(put) if put.remove => reply.attr,
+            Self::Rename(_) | Self::Put(_) => reply.replaced,
+            _ => None,
+        }
+    }
+
+    /// The only file of a commit, if a few extents write it from its start and without a gap. If
+    /// the file then has the size `size_min`, they are all of its extents.
+    #[doc(hidden)]
+    pub fn written_from_start(&self) -> Option<&v1::FileCommit> {
+        let Self::Commit(commit) = self else {
+            return None;
+        };
+        let [file] = &commit.files[..] else {
+            return None;
+        };
+        let follow =
+            |end: u64, it: &v1::Extent| end.checked_add(it.length).filter(|_| it.offset == end);
+        let is_few = (1..=LEASED_EXTENTS_MAX).contains(&file.extents.len());
+        (is_few && file.extents.iter().try_fold(0, follow) == Some(file.size_min)).then_some(file)
     }
 }

@@ -277,3 +277,68 @@ fn holes_are_found_in_the_extents_that_came_with_the_open() {
     let holes = [0, 64, 100, 256].map(|at| lseek(&read, at * KIB, Whence::SeekHole));
     assert_eq!(holes, [Ok(0), Ok(72 * KIB), Ok(100 * KIB), none]);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_writer_reads_its_own_files_without_requests_until_another_host_changes_them() {
+    let (cluster, key) = super::appends::encrypted_cluster("secret");
+    cluster.format_file("plain", &[]);
+    for (volume, flags) in [("plain", &[][..]), ("secret", &["--passphrase-file", &key])] {
+        let link = Relay::start(&cluster.nodes[0].address(), DELAY);
+        let url = format!("helio://{}/{volume}", link.address());
+        let mount = Mount::at(&url, &cluster.token_file, None, flags);
+        let (far, other) = (Far { mount, link }, Mount::of(&cluster, volume, flags));
+        // A lease can run out on a busy machine, so each attempt has new files.
+        let mut attempts = 0..;
+        let name = wait_for(
+            "a first read without requests",
+            Duration::from_secs(60),
+            || {
+                let name = attempts.next().unwrap().to_string();
+                let (path, content) = (far.mount.join(&name), name.repeat(5000));
+                fs::write(&path, &content).unwrap();
+                let before = far.link.passed();
+                assert_eq!(text(&path), content);
+                (far.link.passed() - before < 100).then_some(name)
+            },
+        );
+        fs::write(other.join(&name), "rewritten").unwrap();
+        assert_eq!(text(&far.mount.join(&name)), "rewritten");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_idle_mount_misses_none_of_the_changes_that_no_longer_wait_for_it() {
+    use std::os::unix::fs::PermissionsExt;
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (far, writer) = (
+        Far::of(&cluster, "vol", &cluster.token_file),
+        cluster.mount("vol"),
+    );
+    let directories = ["a", "b", "c"];
+    for directory in directories {
+        fill(&writer.join(directory));
+        far.lease(&far.mount.join(directory));
+    }
+    // At one round trip each, these would take twice as long as a lease stays in use.
+    let files =
+        directories.map(|it| (0..FILES).map(move |file| (format!("{it}/{file}"), file % 3)));
+    let files: Vec<_> = files.into_iter().flatten().collect();
+    for (name, kind) in &files {
+        match (writer.join(name), kind) {
+            (path, 0) => fs::remove_file(path),
+            (path, 1) => fs::set_permissions(path, fs::Permissions::from_mode(0o600)),
+            (path, _) => fs::write(path, "new"),
+        }
+        .unwrap();
+    }
+    for (name, kind) in files.iter().rev() {
+        match (far.mount.join(name), kind) {
+            (path, 0) => assert!(!fs::exists(path).unwrap(), "{name}"),
+            (path, 1) => assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600),
+            (path, _) => assert_eq!(text(&path), "new"),
+        }
+    }
+}

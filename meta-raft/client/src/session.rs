@@ -2,7 +2,7 @@
 //!
 //! - this file: [`Session`], its options and events
 //! - `calls`: reads, opens and locks, typed; mutations; `holder`: calls that protect unflushed data
-//! - `writing`: flushes that other clients wait for
+//! - `writing`: flushes that other clients wait for; `keeping`: removals that leave their file open
 //! - `overdue`: replies that arrive after their deadline
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
@@ -23,6 +23,7 @@ mod driver;
 mod handshake;
 mod holder;
 mod holds;
+mod keeping;
 pub mod lease;
 pub mod locks;
 mod opens;
@@ -429,8 +430,7 @@ impl Session {
     /// Whether cached answers may be used: a ping that was answered after a quorum confirmed the leader was sent less than
     /// one lease ago. False until the first pong after attach. Cheap: one atomic load and one look at the clock.
     pub fn lease_valid(&self) -> bool {
-        self.shared().rest.want_lease();
-        self.shared().lease.valid()
+        !self.lease_left().is_zero()
     }
 
     /// A time that the leader's clock has reached, in nanoseconds since 1970. Nodes of earlier
@@ -450,7 +450,7 @@ impl Session {
     /// How much longer [`Session::lease_valid`] holds without another pong: what a cached answer may be passed on for.
     pub fn lease_left(&self) -> Duration {
         self.shared().rest.want_lease();
-        self.shared().lease.left()
+        self.shared().lease.take_left()
     }
 
     /// Whether the session has ended; why, when it has.

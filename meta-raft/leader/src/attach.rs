@@ -149,6 +149,7 @@ impl Leader {
             directory: caller.rights().directory.map_or(0, |directory| directory.0),
             // A stream that may write gets its allowance when the frame leaves.
             inline_limit: Some(0),
+            keeps_removed: true,
         })
     }
 

@@ -179,6 +179,15 @@ impl Effects {
         self.0.iter().map(|(ino, _)| *ino)
     }
 
+    /// The inodes of which neither the content nor an entry has changed.
+    pub(crate) fn with_same_content(&self) -> impl Iterator<Item = u64> {
+        let is_same = |it: &Effect| !it.what.has(What::CONTENT) && it.names.is_empty();
+        self.0
+            .iter()
+            .filter(move |it| is_same(&it.1))
+            .map(|it| it.0)
+    }
+
     /// The entries that have changed in a directory.
     pub(crate) fn names(&self, directory: u64) -> impl Iterator<Item = &Bytes> {
         let effects = self.0.iter().filter(move |(ino, _)| *ino == directory);

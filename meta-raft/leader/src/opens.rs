@@ -137,6 +137,19 @@ impl Opens {
         }
     }
 
+    /// Like [`Self::made`], for a file that was pinned under `sequence`. The open replaces the pin,
+    /// which would last until the session's next command.
+    pub(crate) fn open_pinned(&mut self, session: u64, sequence: u64, ino: u64) -> u64 {
+        let number = self.made(session, [ino]);
+        if self.has(session, ino)
+            && let Some(opens) = self.sessions.get_mut(&session)
+            && let Some(pinned) = opens.pins.remove(&sequence)
+        {
+            self.drop_holders(pinned.into_iter());
+        }
+        number
+    }
+
     /// The session holds the replies of all sequences below `below`. Returns the inodes that nobody holds any more.
     pub fn acknowledge(&mut self, session: u64, below: u64) -> Vec<u64> {
         let Some(opens) = self.sessions.get_mut(&session) else {

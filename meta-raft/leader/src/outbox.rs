@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Sleep;
 use tonic::Status;
 
 use crate::allowance::Account;
@@ -29,6 +30,10 @@ const FRAME_BYTES_TARGET: usize = 256 << 10;
 
 /// Messages taken from the queue at once.
 const DRAIN_MAX: usize = 256;
+
+/// How long invalidations that nobody waits for gather, because each frame wakes its client. A
+/// removed file that the client has leased is freed this much later.
+const GATHER_FOR: Duration = Duration::from_millis(50);
 
 /// Invalidations held back for a stream that is shown an old position.
 const HELD_MAX: usize = 100_000;
@@ -133,6 +138,8 @@ struct Waiting {
     room: Notify,
     /// See `ServerFrame.defer_ms`. A later measurement also holds for the pongs that wait.
     defer_ms: Mutex<Option<u64>>,
+    /// See [`Outbox::gather_invalidations`].
+    gathers: AtomicBool,
 }
 
 /// The frames that leave.
@@ -146,6 +153,8 @@ pub struct Frames {
     /// Of a client that is shown one directory.
     confined: Option<Confined>,
     account: Option<Arc<Account>>,
+    /// Runs while invalidations gather.
+    gathering: Option<Pin<Box<Sleep>>>,
 }
 
 /// An empty queue. Its bounds are kept by those who fill it: see [`Outbox::is_crowded`] and [`Outbox::room`].
@@ -160,6 +169,7 @@ pub fn outbox() -> (Outbox, Frames) {
         over: false,
         confined: None,
         account: None,
+        gathering: None,
     };
     let outbox = Outbox {
         sender,
@@ -187,6 +197,11 @@ impl Outbox {
     /// Sets for how long the pongs from now on let the client defer namespace operations.
     pub(crate) fn cap_deferral(&self, cap: Option<Duration>) {
         *self.waiting.defer_ms.lock() = cap.map(|cap| cap.as_millis() as u64);
+    }
+
+    /// Lets invalidations wait for each other, or for any other message, while the client rests.
+    pub(crate) fn gather_invalidations(&self, gathers: bool) {
+        self.waiting.gathers.store(gathers, Ordering::Relaxed);
     }
 
     /// For a client that caches names for up to `lease`, and confirms invalidations when asked.
@@ -311,6 +326,32 @@ impl Frames {
     /// Makes the frames carry this account's allowance of inline data.
     pub(crate) fn granting(self, account: Option<Arc<Account>>) -> Self {
         Self { account, ..self }
+    }
+
+    /// Ready when what waits should leave.
+    fn poll_gathered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let may_wait = |it: &Queued| matches!(it, Queued::Message(Outgoing::Invalidation(_), _));
+        while self.count.gathers.load(Ordering::Relaxed)
+            && self.waiting.len() < DRAIN_MAX
+            && self.waiting.iter().all(may_wait)
+        {
+            let sleep = || Box::pin(tokio::time::sleep(GATHER_FOR));
+            if self
+                .gathering
+                .get_or_insert_with(sleep)
+                .as_mut()
+                .poll(cx)
+                .is_ready()
+            {
+                break;
+            }
+            match ready!(self.receiver.poll_recv(cx)) {
+                Some(next) => self.waiting.push_back(next),
+                None => break,
+            }
+        }
+        self.gathering = None;
+        Poll::Ready(())
     }
 
     /// The next frame from what waits; `None` when nothing waits.
@@ -446,6 +487,7 @@ impl Stream for Frames {
                 return Poll::Ready(None);
             }
         }
+        ready!(this.poll_gathered(cx));
         let frame = this.frame();
         if this.over {
             // Nothing may be promised behind the last word.

@@ -47,6 +47,10 @@ pub(crate) struct Session {
     /// The sequence numbers of the commands on this stream that keep its leases of directories. A
     /// command from an earlier stream recalls them, because a new worker does not know its names.
     keeping: BTreeSet<u64>,
+    /// Those of the commands that keep their orphan. See `ClientFrame.keeps_removed`.
+    keeping_orphans: BTreeSet<u64>,
+    /// See `ClientFrame.rests`.
+    rests: bool,
 }
 
 impl Session {
@@ -68,6 +72,8 @@ impl Session {
             stored: v1::Stored::default(),
             has_declared: false,
             keeping: BTreeSet::new(),
+            keeping_orphans: BTreeSet::new(),
+            rests: false,
         }
     }
 
@@ -92,12 +98,21 @@ impl Session {
     }
 
     /// When a client that confirms invalidations stops using its caches unless it is heard again.
+    /// `None`: it does not confirm them, or uses no cache.
     pub(crate) fn caches_expire(&self) -> Option<Instant> {
-        Some(self.heard + self.name_lifetime?)
+        let lifetime = self.name_lifetime.filter(|_| !self.rests);
+        Some(self.heard + lifetime?)
     }
 
     pub(crate) fn may_use_caches(&self, now: Instant) -> bool {
         (!self.ending || self.evicted) && self.caches_expire().is_some_and(|it| now < it)
+    }
+}
+
+fn remember(sequences: &mut BTreeSet<u64>, sequence: u64) {
+    sequences.insert(sequence);
+    if sequences.len() > IN_FLIGHT_MAX {
+        sequences.pop_first();
     }
 }
 
@@ -214,10 +229,30 @@ impl Sessions {
     /// See `ClientFrame.wants_read_lease`. A command that is forgotten here only costs a recall.
     pub(crate) fn keep_leases(&mut self, session: u64, sequence: u64) {
         if let Some(known) = self.get_mut(session) {
-            known.keeping.insert(sequence);
-            if known.keeping.len() > IN_FLIGHT_MAX {
-                known.keeping.pop_first();
-            }
+            remember(&mut known.keeping, sequence);
+        }
+    }
+
+    /// Keeps the file that this command removes from being freed before the reply opens it.
+    pub(crate) fn keep_orphan(&mut self, session: u64, sequence: u64) {
+        if let Some(known) = self.get_mut(session) {
+            remember(&mut known.keeping_orphans, sequence);
+        }
+    }
+
+    /// Whether a command that has just been applied keeps its orphan.
+    pub(crate) fn take_keeping_orphan(&mut self, command: &v1::Command) -> bool {
+        self.get_mut(command.session)
+            .is_some_and(|it| it.keeping_orphans.remove(&command.sequence))
+    }
+
+    /// Notes what the session's last frame says. See `ClientFrame.rests`.
+    pub(crate) fn note_rest(&mut self, session: u64, rests: bool) {
+        if let Some(known) = self.get_mut(session)
+            && std::mem::replace(&mut known.rests, rests) != rests
+            && let Some((_, outbox)) = &known.stream
+        {
+            outbox.gather_invalidations(rests);
         }
     }
 

@@ -12,7 +12,7 @@ mod round;
 mod subtree;
 mod writers;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use heliofs_proto::ids::ALL_HOLDS;
-use heliofs_proto::task::spawn_boxed;
+use heliofs_proto::task::{long_future, spawn_boxed};
 use heliofs_proto::v1::{self, FsError, request::Body};
 use parking_lot::MutexGuard;
 
@@ -34,6 +34,7 @@ use crate::interest::StreamId;
 use crate::locks::Ticket;
 use crate::outbox::{Outbox, Outgoing};
 use crate::reads::{self, refusal};
+use crate::volume_state::replying::Wants;
 use crate::volume_state::{Makes, VolumeState, Wake};
 use crate::{Caller, Failed, Inbound, Leader, Rights, summary};
 
@@ -100,6 +101,8 @@ struct Work {
     /// Commands that wait at the gate, in order, with their request IDs. They count in `weight`.
     paced: Vec<(u64, v1::Command)>,
     awaited_turn: u64,
+    /// The grants that commands have asked for, by request ID.
+    wants: HashMap<u64, Wants>,
 }
 
 impl Work {
@@ -187,6 +190,7 @@ impl SessionStream {
                 return;
             };
             soft.heard(self.session, Instant::now());
+            soft.sessions.note_rest(self.session, frame.rests);
             if let Some(proxies) = frame.proxies {
                 soft.use_proxies(self.session, proxies);
             }
@@ -200,11 +204,13 @@ impl SessionStream {
         }
         let accepting = BTreeSet::from_iter(frame.accepts_unflushed);
         let leasing = BTreeSet::from_iter(frame.wants_read_lease);
+        let keeping = BTreeSet::from_iter(frame.keeps_removed);
         let speculative = BTreeSet::from_iter(frame.speculative);
         for request in frame.requests {
             let wishes = Wishes {
                 accepts_unflushed: accepting.contains(&request.id),
                 wants_read_lease: leasing.contains(&request.id),
+                keeps_removed: keeping.contains(&request.id),
                 speculative: speculative.contains(&request.id),
                 within_lease: frame.within_lease,
             };
@@ -247,6 +253,15 @@ impl SessionStream {
                         && let Some(mut soft) = self.soft()
                     {
                         soft.sessions.keep_leases(self.session, command.sequence);
+                    }
+                    let wants = Wants::of(&command, wishes.wants_read_lease, wishes.keeps_removed);
+                    if matches!(wants, Wants::Orphan { .. })
+                        && let Some(mut soft) = self.soft()
+                    {
+                        soft.sessions.keep_orphan(self.session, command.sequence);
+                    }
+                    if wants != Wants::Nothing {
+                        work.wants.insert(id, wants);
                     }
                     self.admit_command(id, command, work);
                 }
@@ -424,7 +439,8 @@ impl SessionStream {
             }
             Done::Mutation { id, makes, reply } => {
                 work.weight -= 1;
-                self.answer_mutation(id, makes, reply)?;
+                let wants = work.wants.remove(&id).unwrap_or_default();
+                self.answer_mutation(id, (makes, wants), reply)?;
             }
         }
         Ok(())
@@ -433,7 +449,7 @@ impl SessionStream {
     async fn chore(self: Arc<Self>, id: u64, weight: usize, chore: Chore) -> Result<Done, Failed> {
         let node = &self.leader.node;
         let served = node.serve(&self.volume, self.session, self.read_only, chore);
-        self.respond(id, served.await?);
+        self.respond(id, long_future(served).await?);
         Ok(Done::Answered(weight))
     }
 
@@ -442,7 +458,7 @@ impl SessionStream {
         self.recall_trees(&[ino], ALL_HOLDS).await?;
         self.volume.caches_known().await;
         self.leader.node.linearizable().await?;
-        let counted = summary::walk(self.leader.records(), self.volume.id, ino).await;
+        let counted = long_future(summary::walk(self.leader.records(), self.volume.id, ino)).await;
         self.respond(id, reads::response(counted)?);
         Ok(Done::Answered(weight))
     }

@@ -36,6 +36,7 @@ mod delegating;
 mod holders;
 mod locking;
 mod opening;
+pub(crate) mod replying;
 #[cfg(test)]
 mod tests;
 mod writing;

@@ -13,8 +13,8 @@ use crate::context::Changed;
 use crate::errno::FsResult;
 
 impl Names {
-    /// Runs `removal`, which takes this name from its file, if there is one. The file is opened at
-    /// the same time, so that costs no round trip.
+    /// Runs `removal`, which takes this name from its file, if there is one. The reply opens the
+    /// file if that was its last name. An earlier leader gets an open beside the removal instead.
     pub(super) async fn keeping(
         &self,
         (parent, name): (u64, &[u8]),
@@ -32,6 +32,13 @@ impl Names {
             return removal.await;
         };
         let session = self.cx.session();
+        if let Some(keeping) = session.keep_removed(Ino(ino)) {
+            let removed = removal.await;
+            if keeping.take() {
+                kept.add(ino, Bytes::copy_from_slice(name), session.clone());
+            }
+            return removed;
+        }
         let open = Box::pin(async {
             // Its create may still be queued.
             self.outbox.settled(&[ino]).await?;

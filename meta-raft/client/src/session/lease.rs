@@ -12,6 +12,8 @@ pub struct Lease {
     until_nanos: AtomicU64,
     /// The same, but a revocation leaves it as it is.
     granted_nanos: AtomicU64,
+    /// The latest end that anybody has relied on.
+    used_nanos: AtomicU64,
 }
 
 impl Lease {
@@ -21,6 +23,7 @@ impl Lease {
             base,
             until_nanos: AtomicU64::new(0),
             granted_nanos: AtomicU64::new(0),
+            used_nanos: AtomicU64::new(0),
         }
     }
 
@@ -35,17 +38,36 @@ impl Lease {
 
     /// Ends it at once.
     pub fn revoke(&self) {
-        self.until_nanos.store(0, Ordering::Release);
+        self.until_nanos.store(0, Ordering::SeqCst);
     }
 
     /// How much longer it is live; zero when it is over.
     pub fn left(&self) -> Duration {
-        self.time_until(&self.until_nanos)
+        self.time_until(self.until_nanos.load(Ordering::Acquire))
     }
 
-    fn time_until(&self, nanos: &AtomicU64) -> Duration {
+    /// Like [`Self::left`], for a caller that may rely on the lease for that long.
+    pub(super) fn take_left(&self) -> Duration {
+        loop {
+            let until = self.until_nanos.load(Ordering::SeqCst);
+            if self.used_nanos.load(Ordering::SeqCst) >= until {
+                return self.time_until(until);
+            }
+            // The next turn sees a revocation that has not seen this.
+            self.used_nanos.fetch_max(until, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether all that [`Self::take_left`] has returned had ended `slack` before `now`. After a
+    /// revocation, that stays true until the lease is extended.
+    pub(super) fn is_unused(&self, slack: Duration, now: BootInstant) -> bool {
+        let used = Duration::from_nanos(self.used_nanos.load(Ordering::SeqCst));
+        now.saturating_duration_since(self.base) >= used + slack
+    }
+
+    fn time_until(&self, nanos: u64) -> Duration {
         let now = self.base.elapsed().as_nanos();
-        let until = u128::from(nanos.load(Ordering::Acquire));
+        let until = u128::from(nanos);
         Duration::from_nanos(u64::try_from(until.saturating_sub(now)).unwrap_or(u64::MAX))
     }
 
@@ -66,7 +88,7 @@ impl super::Session {
     #[doc(hidden)]
     pub fn granted_lease_left(&self) -> Duration {
         let lease = &self.shared().lease;
-        lease.time_until(&lease.granted_nanos)
+        lease.time_until(lease.granted_nanos.load(Ordering::Acquire))
     }
 }
 
@@ -89,5 +111,19 @@ mod tests {
         assert!(lease.valid_at(at(1399)), "a late pong shortens nothing");
         lease.revoke();
         assert!(!lease.valid_at(at(500)));
+    }
+
+    #[test]
+    fn it_is_in_use_until_the_end_that_its_last_user_saw() {
+        let (base, hour) = (BootInstant::now(), Duration::from_secs(3600));
+        let lease = Lease::new(base);
+        lease.extend(base, hour);
+        assert!(lease.is_unused(Duration::ZERO, base));
+        assert!(!lease.take_left().is_zero());
+        lease.extend(base, 9 * hour);
+        lease.revoke();
+        assert!(lease.take_left().is_zero());
+        assert!(!lease.is_unused(2 * hour, base + 2 * hour));
+        assert!(lease.is_unused(2 * hour, base + 3 * hour));
     }
 }

@@ -71,6 +71,8 @@ pub(super) struct Opens {
     untold: HashMap<u64, Instant>,
     /// Those that only a read lease protects from being deleted, and since when.
     leased: HashMap<u64, Instant>,
+    /// Those that a removal is to open, and whether it has.
+    removing: HashMap<u64, bool>,
 }
 
 impl Opens {
@@ -218,6 +220,36 @@ impl Opens {
             self.note_writer(ino);
         }
         self.made(ino, number)
+    }
+
+    /// A removal of the file is to open it. Returns `false` if one is already.
+    pub(super) fn await_removal(&mut self, ino: u64) -> bool {
+        let is_new = !self.removing.contains_key(&ino);
+        self.removing.entry(ino).or_default();
+        is_new
+    }
+
+    pub(super) fn awaits_removal(&self) -> bool {
+        !self.removing.is_empty()
+    }
+
+    /// The server has registered a file that this session has removed, under this number.
+    pub(super) fn removed(&mut self, ino: u64, number: u64) -> Need {
+        if let Some(is_open @ false) = self.removing.get_mut(&ino) {
+            *is_open = true;
+            self.inodes.entry(ino).or_default().count += 1;
+        }
+        self.made(ino, number)
+    }
+
+    /// Hands the removal's open to the caller, if there is one.
+    pub(super) fn take_removed(&mut self, ino: u64) -> bool {
+        self.removing.get_mut(&ino).is_some_and(std::mem::take)
+    }
+
+    /// Returns whether the removal's open is left to be released.
+    pub(super) fn end_removal(&mut self, ino: u64) -> bool {
+        self.removing.remove(&ino) == Some(true)
     }
 
     /// One open of a file that the server does not know yet; it registers the file when it makes it ([`Opens::made`]).

@@ -3,6 +3,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -106,6 +107,7 @@ impl Stream for Outgoing {
                 confirmed,
                 inline_spent: state.allowance.report(),
                 within_lease: this.shared.lease.valid(),
+                rests: this.shared.rest.is_announced.load(Ordering::SeqCst),
                 ..frame.unwrap_or_default()
             }));
         }

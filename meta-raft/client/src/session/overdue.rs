@@ -73,6 +73,7 @@ impl Session {
         let outcome = {
             let mut state = self.shared().state.lock();
             let id = state.submit(body, Some(waiter), Instant::now())?;
+            self.shared().keep_leases(&mut state, id);
             state.record_command(id, recorder);
             let outcome = state.track(id);
             wake(state);

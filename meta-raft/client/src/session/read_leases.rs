@@ -103,6 +103,11 @@ impl ReadLeases {
             (request::Body::Lookup(ask), _) if response.error() == FsError::NotFound => {
                 self.keep_names(ask.parent, at, |it| it.add_missing(&ask.name));
             }
+            (request::Body::Command(command), Some(response::Body::Reply(reply)))
+                if let Some(file) = command.op.as_ref().and_then(Op::written_from_start) =>
+            {
+                self.keep_written(file, reply);
+            }
             (_, Some(response::Body::Reply(reply))) if let Some(made) = reply.attr => {
                 let at = reply.position.unwrap_or_default().into();
                 self.keep_names(made.ino, at, |it| *it = Directory::empty());
@@ -157,6 +162,28 @@ impl ReadLeases {
             let known = Known::File(opened.encode_to_vec().into());
             self.put(attr.ino, Lease { at, known });
         }
+    }
+
+    /// Keeps what an open of the file would return right after its commit.
+    fn keep_written(&mut self, file: &v1::FileCommit, reply: &v1::Reply) {
+        let at = Position::from(reply.position.unwrap_or_default());
+        let attr = reply.files.first().and_then(|it| it.attr);
+        let attr = attr.filter(|it| it.size == file.size_min);
+        let committed = |extent: &v1::Extent| v1::Extent {
+            seq: at.seq,
+            ..extent.clone()
+        };
+        let opened = v1::Opened {
+            attr,
+            extents: Some(v1::ExtentPage {
+                extents: file.extents.iter().map(committed).collect(),
+                complete_to: u64::MAX,
+                attr,
+                ..v1::ExtentPage::default()
+            }),
+            ..v1::Opened::default()
+        };
+        self.keep_file(&opened, at);
     }
 
     fn keep_names(&mut self, ino: u64, at: Position, add: impl FnOnce(&mut Directory)) {

@@ -55,6 +55,8 @@ pub(super) struct Shared {
     pub(super) rest: Rest,
     /// Its lock guards the order of forgetting and renewing.
     tenure: Mutex<Tenure>,
+    /// When the last announced rest ended. The pongs of earlier pings renew nothing.
+    rested_until: Mutex<Option<BootInstant>>,
     /// The clock found the leader silent.
     pub(super) leader_silent: Notify,
     /// The owner asks for a new stream.
@@ -91,6 +93,7 @@ impl Shared {
             events: Mutex::new(None),
             rest: Rest::new(now),
             tenure: Mutex::new(Tenure::Lost),
+            rested_until: Mutex::default(),
             leader_silent: Notify::new(),
             reconnect: Notify::new(),
             welcomed: Notify::new(),
@@ -206,7 +209,7 @@ impl Shared {
         Ok((id, answer))
     }
 
-    fn keep_leases(&self, state: &mut State, id: u64) {
+    pub(super) fn keep_leases(&self, state: &mut State, id: u64) {
         if (self.options.watcher.as_ref()).is_some_and(|it| it.leases_names()) {
             state.keep_leases(id);
         }
@@ -429,8 +432,17 @@ impl Shared {
             Tenure::Resting | Tenure::Waking if !self.rest.contact.valid_at(now) => {}
             _ => return,
         }
+        self.end_announcement();
         *tenure = Tenure::Lost;
         self.emit(Event::LeaseLost);
+    }
+
+    /// Comes before the tenure leaves `Resting`. A frame takes its time before it reads the flag, so
+    /// no ping after the time that is noted here travels with the flag, or in front of it.
+    fn end_announcement(&self) {
+        if self.rest.is_announced.swap(false, Ordering::SeqCst) {
+            *self.rested_until.lock() = Some(BootInstant::now());
+        }
     }
 
     fn distrust_caches(&self) {
@@ -449,6 +461,8 @@ impl Shared {
             self.keep_contact(now, &welcome);
             self.lease.revoke();
             self.distrust_caches();
+            let is_unused = self.lease.is_unused(rest::KERNEL_SLACK, now);
+            self.rest.is_announced.store(is_unused, Ordering::SeqCst);
         }
     }
 
@@ -456,6 +470,7 @@ impl Shared {
     pub(super) fn rests_unless(&self, is_needed: bool) -> bool {
         let mut tenure = self.tenure.lock();
         if *tenure == Tenure::Resting && is_needed {
+            self.end_announcement();
             *tenure = Tenure::Waking;
         }
         *tenure == Tenure::Resting
@@ -475,7 +490,7 @@ impl Shared {
         self.check_lease(now);
         let welcome = self.state.lock().welcome.clone();
         let mut tenure = self.tenure.lock();
-        if *tenure == Tenure::Resting {
+        if *tenure == Tenure::Resting || Some(sent) <= *self.rested_until.lock() {
             return self.keep_contact(sent, &welcome);
         }
         let length = Duration::from_millis(welcome.lease_ms);
@@ -491,6 +506,9 @@ impl Shared {
     }
 
     pub(super) fn invalidate(&self, invalidation: v1::Invalidation) {
+        if invalidation.confirm != 0 || invalidation.recalls_read_lease {
+            self.note_awaited();
+        }
         if invalidation.confirm != 0 {
             return self.confirm(&invalidation);
         }

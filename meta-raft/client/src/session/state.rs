@@ -89,6 +89,8 @@ struct Pending {
     restores: bool,
     /// A create whose file the caller goes on to use.
     keeps_open: bool,
+    /// It was last sent in `ClientFrame.keeps_removed`.
+    keeps_removed: bool,
     /// A mutation that was rejected for lack of space, and has been sent again.
     has_lacked_space: bool,
     /// Recalls that have overtaken its answer: what that grants may be returned already.
@@ -275,6 +277,7 @@ impl State {
             wakes: None,
             restores: false,
             keeps_open: false,
+            keeps_removed: false,
             has_lacked_space: false,
             recalls: Vec::new(),
         };

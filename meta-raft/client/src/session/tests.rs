@@ -1,5 +1,6 @@
 //! A session against a scripted server that loses answers, redirects, falls silent.
 
+mod grants;
 mod opens_and_locks;
 mod overload;
 mod rest;

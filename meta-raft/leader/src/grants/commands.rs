@@ -64,12 +64,15 @@ impl Grants {
             }
         };
         let kept = keeps_leases.then(|| kept_directories(applied, effects));
-        self.change(
-            effects.inos(),
-            (by, &kept.unwrap_or_default()),
-            earlier,
-            post,
-        )
+        let kept = kept.unwrap_or_default();
+        // Many programs set the times of a file that they have just written, or rename it. Nobody
+        // waits for that recall, so the file does not count as contended.
+        for ino in effects.with_same_content().filter(|it| !kept.contains(it)) {
+            if self.readers(ino, NOBODY) == [by] {
+                self.recall_from_others(ino, by, NOBODY, post);
+            }
+        }
+        self.change(effects.inos(), (by, &kept), earlier, post)
     }
 
     /// The directories of a namespace operation, if a read of them would not have to wait now.

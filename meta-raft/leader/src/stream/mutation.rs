@@ -15,6 +15,7 @@ use crate::allowance::Turn;
 use crate::confined::numbers_of_command;
 use crate::outbox::Outgoing;
 use crate::volume_state::confirming::Outdates;
+use crate::volume_state::replying::Wants;
 use crate::volume_state::{Makes, Wake};
 use crate::{Failed, reads};
 
@@ -140,7 +141,7 @@ impl SessionStream {
     pub(super) fn answer_mutation(
         &self,
         id: u64,
-        makes: Makes,
+        grants: (Makes, Wants),
         reply: v1::Reply,
     ) -> Result<(), Failed> {
         if !reply.held.is_empty() {
@@ -162,7 +163,7 @@ impl SessionStream {
         let gone = reply.error() == FsError::SessionGone;
         self.volume
             .soft()
-            .answer((self.session, id), &self.outbox, makes, reply);
+            .reply((self.session, id), &self.outbox, grants, reply);
         if gone {
             self.outbox.send(Outgoing::SessionEnded);
         }

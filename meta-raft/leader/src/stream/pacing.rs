@@ -70,7 +70,10 @@ impl SessionStream {
         };
         match self.mutation(id, command, refused, turn) {
             Some(future) => work.futures.push(future.boxed()),
-            None => work.weight -= 1,
+            None => {
+                work.weight -= 1;
+                work.wants.remove(&id);
+            }
         }
     }
 }

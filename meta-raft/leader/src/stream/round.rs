@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use heliofs_proto::ids::{ALL_HOLDS, Position};
+use heliofs_proto::task::long_work;
 use heliofs_proto::v1::{self, FsError, request::Body};
 use meta_core::{Corruption, View};
 
@@ -18,6 +19,9 @@ use crate::reads::{self, Answer, refusal};
 
 /// Reads answered from one view before others get the thread.
 const READS_PER_TURN: usize = 64;
+
+/// Reads of more [`weight`] than this are too much work for the commit thread.
+const BRIEF_WEIGHT_MAX: usize = 16;
 
 /// Times that a read waits for holds of ever new inodes; after that nobody else is granted any until it is answered.
 const RECALLS_MAX: usize = 8;
@@ -98,11 +102,12 @@ pub(super) struct Read {
     pub wishes: Wishes,
 }
 
-/// What a frame says about one of its reads, in the fields of the same names.
+/// What a frame says about one of its requests, in the fields of the same names.
 #[derive(Clone, Copy)]
 pub(super) struct Wishes {
     pub accepts_unflushed: bool,
     pub wants_read_lease: bool,
+    pub keeps_removed: bool,
     pub speculative: bool,
     pub within_lease: bool,
 }
@@ -190,13 +195,22 @@ impl SessionStream {
                 let soft = volume.soft();
                 (soft.has_other_holders(session), soft.writers.removals())
             };
-            let (position, answered) = match &pin {
+            // The lead was lost, and what is complete is not known yet.
+            if pin.is_none() && outbox.is_pinned() {
+                return Err(Failed::MOVED);
+            }
+            let mut answer_turn = || match &pin {
                 Some(pin) => self.answer_all(&pin.view(), &turn, wanted, false),
-                // The lead was lost, and what is complete is not known yet.
-                None if outbox.is_pinned() => return Err(Failed::MOVED),
                 None => leader
                     .records()
                     .snapshot_view(|view| self.answer_all(view, &turn, wanted, is_shared)),
+            };
+            let is_brief =
+                turn.iter().map(|it| weight(&it.body)).sum::<usize>() <= BRIEF_WEIGHT_MAX;
+            let (position, answered) = if is_brief {
+                answer_turn()
+            } else {
+                long_work(answer_turn)
             }?;
             let position = match position {
                 Some(position) => position,

@@ -31,6 +31,7 @@ impl VolumeState {
         }
         let by = self.sessions.stream_of(command.session);
         let keeps_leases = !self.mirror && self.sessions.take_keeping(command);
+        let keeps_orphan = self.sessions.take_keeping_orphan(command);
         let post = self.sessions.post(position, now);
         let distant = self.grants.recall_ahead(applied, post);
         let effects = match &command.op {
@@ -120,8 +121,14 @@ impl VolumeState {
                 self.unlinked(*ino);
             }
             if reply.orphaned {
-                match orphaned_by(command, reply) {
-                    Some(ino) => self.unlinked(ino),
+                match command.op.as_ref().and_then(|op| op.orphan(reply)) {
+                    Some(orphan) => {
+                        if keeps_orphan && orphan.kind() == v1::FileKind::File {
+                            self.opens
+                                .pin(command.session, command.sequence, orphan.ino);
+                        }
+                        self.unlinked(orphan.ino);
+                    }
                     None => self.orphans.search_all(),
                 }
             }
@@ -215,27 +222,6 @@ impl VolumeState {
     fn unlinked(&mut self, ino: u64) {
         self.orphans.add(ino);
         self.survey.unlinked(ino);
-    }
-
-    /// Sends a command's reply on its stream: the files that it `makes` count as open from here on.
-    pub fn answer(
-        &mut self,
-        (session, id): (u64, u64),
-        outbox: &Outbox,
-        makes: Makes,
-        reply: v1::Reply,
-    ) {
-        let made = makes.made(&reply);
-        for &ino in &made {
-            self.begin_writing(session, ino, Instant::now());
-        }
-        outbox.send(Outgoing::Response(v1::Response {
-            id,
-            registration: self.opens.made(session, made),
-            read_lease: new_directory(&reply)
-                .is_some_and(|it| self.grants.is_leased_since(session, it, self.seen)),
-            ..reads::carrying(v1::response::Body::Reply(reply))
-        }));
     }
 
     /// What streams are shown that asked for what is complete; `None`: nothing is yet.
@@ -338,15 +324,4 @@ impl VolumeState {
         }
         Telling::Told
     }
-}
-
-/// The inode that lost its last name by a command whose reply says `orphaned`. `None`: the reply does not name it.
-fn orphaned_by(command: &v1::Command, reply: &v1::Reply) -> Option<u64> {
-    let attr = match &command.op {
-        Some(Op::Unlink(_) | Op::RemoveTree(_)) => &reply.attr,
-        Some(Op::Put(put)) if put.remove => &reply.attr,
-        Some(Op::Rename(_) | Op::Put(_)) => &reply.replaced,
-        _ => &None,
-    };
-    attr.as_ref().map(|attr| attr.ino)
 }

@@ -18,6 +18,8 @@ mod claiming;
 mod covering;
 mod flushing;
 mod holding;
+mod replying;
+mod resting;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

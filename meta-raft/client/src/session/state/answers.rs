@@ -77,6 +77,12 @@ impl State {
                         let need = self.opens.created(ino, used, registration);
                         needs.push((need, ino));
                     }
+                    let orphan = command.op.as_ref().and_then(|op| op.orphan(reply));
+                    if let Some(file) =
+                        orphan.filter(|_| pending.keeps_removed && registration != 0)
+                    {
+                        needs.push((self.opens.removed(file.ino, registration), file.ino));
+                    }
                     if let Some(Op::Batch(batch)) = &command.op {
                         for ino in made_by(batch, reply) {
                             needs.push((self.opens.made(ino, registration), ino));

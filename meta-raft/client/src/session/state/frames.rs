@@ -117,6 +117,12 @@ impl State {
                 command.acknowledged_below = self.window.acknowledged_below();
             }
             command.mount = self.mount.0;
+            pending.keeps_removed = self.welcome.keeps_removed
+                && self.opens.awaits_removal()
+                && matches!(command.op, Some(Op::Unlink(_) | Op::Rename(_)));
+            frame
+                .keeps_removed
+                .extend(pending.keeps_removed.then_some(id));
             // The leader decides. A file that is closed, and has no data to be stored, needs no hold.
             for create in creates(command) {
                 create.hold = match create.kind() {

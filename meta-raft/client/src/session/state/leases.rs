@@ -22,11 +22,14 @@ impl Pending {
 }
 
 impl State {
-    /// Lets a command that was just submitted keep the leases of the directories that it changes.
+    /// Lets a command that was just submitted keep the leases of the directories that it changes, or
+    /// lease the file that it writes.
     pub(in crate::session) fn keep_leases(&mut self, id: u64) {
         if let Some(pending) = self.pending.get_mut(&id)
             && let Some(op) = pending.op()
-            && (op.keeps_names_of_subject() || !op.entries().is_empty())
+            && (op.keeps_names_of_subject()
+                || !op.entries().is_empty()
+                || op.written_from_start().is_some())
         {
             self.read_leases.editing(op);
             pending.wish = Wish::ReadLease;
@@ -39,7 +42,8 @@ impl State {
             && (answered.op()).is_some_and(|op| self.read_leases.edited(op, response));
         if response.read_lease {
             self.read_leases.granted(&answered.body, response);
-            denies_more |= !matches!(answered.body, Body::Open(_) | Body::GetExtents(_));
+            denies_more |= !matches!(answered.body, Body::Open(_) | Body::GetExtents(_))
+                && !matches!(answered.op(), Some(Op::Commit(_)));
         }
         if denies_more {
             // These may take effect at any moment, and the leader will not recall the lease then.

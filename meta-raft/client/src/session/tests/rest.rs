@@ -54,3 +54,59 @@ async fn a_session_with_an_open_file_keeps_its_lease() {
         assert!(!session.shared().rests_unless(false));
     }
 }
+
+/// Recalls read leases until the session says that it rests.
+async fn until_announced(line: &mut Line) {
+    for ino in 100.. {
+        let recall = v1::Invalidation {
+            ino,
+            recalls_read_lease: true,
+            ..Default::default()
+        };
+        line.send(v1::ServerFrame {
+            invalidations: vec![recall],
+            ..Default::default()
+        });
+        if line.frame().await.unwrap().rests {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_session_that_delays_others_rests_as_soon_as_its_kernel_has_nothing_left() {
+    let mut fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    session.allow_rest();
+    let mut line = fake.line().await;
+    let lent_until = loop {
+        line.frame().await.unwrap();
+        let (now, left) = (BootInstant::now(), session.lease_left());
+        if !left.is_zero() {
+            break now + left;
+        }
+    };
+    until_announced(&mut line).await;
+    assert!(BootInstant::now() >= lent_until + crate::session::rest::KERNEL_SLACK);
+    assert!(!session.lease_valid());
+    let frame = loop {
+        let frame = line.frame().await.unwrap();
+        if frame.within_lease {
+            break frame;
+        }
+    };
+    assert!(!frame.rests);
+}
+
+#[tokio::test]
+async fn the_pong_of_a_ping_from_the_rest_brings_no_lease() {
+    let mut fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    session.allow_rest();
+    let mut line = fake.line().await;
+    until_announced(&mut line).await;
+    let (shared, sent) = (session.shared(), BootInstant::now());
+    assert!(!shared.rests_unless(true));
+    shared.renew_lease(sent, None);
+    assert!(!shared.lease.valid_at(sent));
+}
