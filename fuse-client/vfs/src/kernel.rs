@@ -9,6 +9,7 @@
 
 mod access;
 mod bind_mounts;
+mod changed;
 mod close;
 pub mod content;
 pub mod file;

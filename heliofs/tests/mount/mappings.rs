@@ -1,9 +1,11 @@
 //! Data that is written through a mapping counts after the `close` of its descriptor, too.
 
 use std::process::Command;
+use std::time::Duration;
 
+use super::appends::encrypted_cluster;
 use super::vanishing::without_expiry;
-use crate::support::Mount;
+use crate::support::{Mount, Relay};
 
 /// Python's `mmap` would keep a descriptor of its own. The upload limit makes a flush that nobody
 /// waits for come too late.
@@ -88,4 +90,48 @@ os.fsync(os.open('.', os.O_RDONLY))
 check('unmapped')
 ",
     );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn unlocks_share_one_process_and_commit_only_the_changed_sectors() {
+    const SCRIPT: &str = "
+import fcntl, glob, mmap, os, random, sys
+here, there, worker, hosts = sys.argv[1:]
+files = [open(f'{it}/index', 'r+b', 0) for it in (here, there)[:int(hosts)]]
+pages = [mmap.mmap(it.fileno(), 0) for it in files]
+expected, children = bytearray(pages[0]), set()
+for turn in range(200):
+    # The first host also has to write what it has written before, over the second one's change.
+    host = int(hosts == '2' and turn % 10 == 9)
+    fcntl.lockf(files[host], fcntl.LOCK_EX)
+    assert pages[host][:] == expected, turn
+    for at in (0, random.randrange(len(expected))):
+        pages[host][at] = expected[at] = host
+    pages[host][9000] = expected[9000] = turn
+    fcntl.lockf(files[host], fcntl.LOCK_UN)
+    for path in glob.glob(f'/proc/{worker}/task/*/children'):
+        try: children.update(open(path).read().split())
+        except OSError: pass
+assert open(f'{there}/index', 'rb').read() == expected
+assert 0 < len(children) < 10, children
+";
+    let (cluster, key) = encrypted_cluster("secret");
+    cluster.format_file("plain", &[]);
+    for (volume, flags) in [("plain", &[][..]), ("secret", &["--passphrase-file", &key])] {
+        let link = Relay::start(&cluster.nodes[0].address(), Duration::ZERO);
+        let url = format!("helio://{}/{volume}", link.address());
+        let here = Mount::at(&url, &cluster.token_file, None, flags);
+        let there = Mount::of(&cluster, volume, flags);
+        std::fs::write(here.join("index"), [7; 32 << 10]).unwrap();
+        let traffic = ["1", "2"].map(|hosts| {
+            let (before, mut python) = (link.passed(), Command::new("python3"));
+            python.args(["-c", SCRIPT]).arg(&here.path).arg(&there.path);
+            python.args([&here.worker().to_string(), hosts]);
+            assert!(python.status().unwrap().success());
+            link.passed() - before
+        });
+        // Whole pages would be over 2 MiB.
+        assert!((100 << 10..1 << 20).contains(&traffic[0]), "{traffic:?}");
+    }
 }

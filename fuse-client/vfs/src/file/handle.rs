@@ -79,7 +79,7 @@ pub struct FileHandle {
     /// Why the last read that failed in the segment store did so.
     pub(crate) read_failure: Mutex<Option<StoreError>>,
     /// The numbers by which the last program that unlocked the file knew it.
-    pub(crate) descriptors: Mutex<Vec<u32>>,
+    pub(crate) descriptors: Arc<Mutex<Vec<u32>>>,
 }
 
 impl FileHandle {

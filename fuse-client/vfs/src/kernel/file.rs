@@ -86,7 +86,7 @@ impl Kernel {
             lost_lock: AtomicBool::new(file.is_broken),
             number: file.handle,
             read_failure: Mutex::default(),
-            descriptors: Mutex::default(),
+            descriptors: Arc::default(),
         };
         handle.record();
         self.files.insert_as(file.handle, Arc::new(handle));

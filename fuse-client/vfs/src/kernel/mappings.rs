@@ -44,11 +44,20 @@ impl Kernel {
     /// Moves what programs have written through mappings into the buffer. The caller must hold no
     /// kernel lock.
     pub(crate) async fn write_back_mappings(&self, ino: u64) -> FsResult<()> {
+        self.write_back_unless(ino, || false).await
+    }
+
+    /// The same. The file is not opened if it `is_leased`, which may block.
+    async fn write_back_unless(
+        &self,
+        ino: u64,
+        is_leased: impl FnOnce() -> bool + Send + 'static,
+    ) -> FsResult<()> {
         self.taken_over().await?;
         if !self.may_have_dirty_pages(ino) {
             return Ok(());
         }
-        match self.refresher.flush_mappings(ino).await {
+        match self.refresher.flush_mappings(ino, is_leased).await {
             // A RELEASE follows the last page, and the file may be gone after it.
             Err(error) if self.may_have_dirty_pages(ino) => Err(error),
             _ => Ok(()),
@@ -70,21 +79,11 @@ impl Kernel {
             return Ok(());
         }
         // Only a file with a single handle can have a write lease.
-        if file.inode.state().handles == 1 {
-            let mut descriptors = file.descriptors.lock().clone();
-            let looked = self.cx.runtime.spawn_blocking(move || {
-                (
-                    file_lease::is_held(thread, ino, &mut descriptors),
-                    descriptors,
-                )
-            });
-            let (is_leased, descriptors) = looked.await.map_err(|_| Errno::IO)?;
-            *file.descriptors.lock() = descriptors;
-            if is_leased {
-                return self.collect_pages(ino).await;
-            }
-        }
-        self.write_back_mappings(ino).await
+        let may_be_leased = file.inode.state().handles == 1;
+        let descriptors = file.descriptors.clone();
+        let is_leased =
+            move || may_be_leased && file_lease::is_held(thread, ino, &mut descriptors.lock());
+        self.write_back_unless(ino, is_leased).await
     }
 
     /// Before a write lock of `locked` ends: flushes the mapped data of the files that were closed

@@ -22,12 +22,12 @@ use futures::future::BoxFuture;
 use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
-use rustix::fs::Statx;
 use tokio::sync::{Notify, Semaphore, watch};
 
+use self::child::Seen;
 pub use self::handles::Caching;
 pub use self::probes::{PROBE_DIRECTORY, Probe};
-use self::probes::{Probes, Purpose};
+use self::probes::{Probed, Probes, Purpose};
 pub use self::reads::Read;
 pub use self::replies::{Query, Recipient};
 use crate::cache::coherence::view::{Pages, Version, View, Writer};
@@ -296,28 +296,17 @@ impl Refresher {
         ino: u64,
         purpose: Purpose,
         offer: Option<Offer>,
-    ) -> Result<(Option<Statx>, Option<Offer>), Failure> {
+    ) -> Result<(Option<Seen>, Option<Offer>), Failure> {
+        outcome(
+            self.blocking(move |it| it.run_probe(ino, purpose, offer))
+                .await,
+        )
+    }
+
+    /// Blocks until the call has returned.
+    fn run_probe(&self, ino: u64, purpose: Purpose, offer: Option<Offer>) -> Probed {
         self.cx.metrics.probes.inc();
-        let probed = self.blocking(move |it| it.probes.run(ino, purpose, offer));
-        let (result, offer) = probed.await.map_err(Failure::File)?;
-        let offer = offer.transpose().map_err(Failure::File)?;
-        let seen =
-            result.map_err(
-                |error| match error.raw_os_error().and_then(Errno::from_number) {
-                    Some(OUTDATED | Errno::INTR) => Failure::Overtaken,
-                    Some(errno @ (Errno::IO | Errno::NOSPC)) => Failure::File(errno),
-                    _ if matches!(
-                        error.kind(),
-                        io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory
-                    ) =>
-                    {
-                        tracing::warn!(%error, "cannot start a process; raise the mount's limits");
-                        Failure::File(Errno::IO)
-                    }
-                    _ => Failure::Impossible(error),
-                },
-            )?;
-        Ok((seen, offer))
+        self.probes.run(ino, purpose, offer)
     }
 
     /// The attributes for a probe's LOOKUP or, if it `is_locked`, for its SETATTR.
@@ -393,11 +382,31 @@ impl Refresher {
     }
 }
 
+/// Tells the failures of a probe apart.
+fn outcome(probed: FsResult<Probed>) -> Result<(Option<Seen>, Option<Offer>), Failure> {
+    let (result, offer) = probed.map_err(Failure::File)?;
+    let offer = offer.transpose().map_err(Failure::File)?;
+    let seen = result.map_err(
+        |error| match error.raw_os_error().and_then(Errno::from_number) {
+            Some(OUTDATED | Errno::INTR) => Failure::Overtaken,
+            Some(errno @ (Errno::IO | Errno::NOSPC)) => Failure::File(errno),
+            _ if matches!(
+                error.kind(),
+                io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory
+            ) =>
+            {
+                tracing::warn!(%error, "cannot start a process; raise the mount's limits");
+                Failure::File(Errno::IO)
+            }
+            _ => Failure::Impossible(error),
+        },
+    )?;
+    Ok((seen, offer))
+}
+
 /// The change time stands for the owner, which a user namespace may show differently.
-fn is_same(seen: &Statx, attr: &v1::Attr) -> bool {
-    let ctime =
-        i128::from(seen.stx_ctime.tv_sec) * 1_000_000_000 + i128::from(seen.stx_ctime.tv_nsec);
-    seen.stx_size == attr.size
-        && u32::from(seen.stx_mode) & 0o7777 == attr.mode & 0o7777
-        && ctime == i128::from(attr.ctime)
+fn is_same(seen: &Seen, attr: &v1::Attr) -> bool {
+    seen.size == attr.size
+        && seen.mode & 0o7777 == attr.mode & 0o7777
+        && seen.ctime == i128::from(attr.ctime)
 }

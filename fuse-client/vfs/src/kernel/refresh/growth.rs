@@ -80,7 +80,7 @@ impl Refresher {
     /// `None` if the probe fails, which proves nothing.
     async fn kernel_size(self: &Arc<Self>, ino: u64) -> Option<u64> {
         let (seen, _) = self.probe(ino, Purpose::Look, None).await.ok()?;
-        seen.map(|it| it.stx_size)
+        seen.map(|it| it.size)
     }
 
     /// A local truncation may have come before the notification.

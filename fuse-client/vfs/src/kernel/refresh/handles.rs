@@ -6,7 +6,8 @@ use std::time::Instant;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 
-use super::{Failure, Purpose, Query, Refresher};
+use super::child::LEASED;
+use super::{Failure, Purpose, Query, Refresher, outcome};
 use crate::cache::coherence::view::{Pages, Writer};
 use crate::cancel;
 use crate::errno::{Errno, FsResult};
@@ -157,15 +158,26 @@ impl Refresher {
     }
 
     /// Returns when the mount has everything that programs have written through mappings. The
-    /// caller must hold no kernel lock.
-    pub(crate) async fn flush_mappings(self: &Arc<Self>, ino: u64) -> FsResult<()> {
+    /// caller must hold no kernel lock. `is_leased` runs on the probe's thread, and says whether an
+    /// open would break a program's lease.
+    pub(crate) async fn flush_mappings(
+        self: &Arc<Self>,
+        ino: u64,
+        is_leased: impl FnOnce() -> bool + Send + 'static,
+    ) -> FsResult<()> {
         let _permit = self.permits.acquire().await;
-        match self.probe(ino, Purpose::Flush, None).await {
+        let probed = self.blocking(move |it| {
+            if is_leased() {
+                return (Err(LEASED.into()), None);
+            }
+            it.run_probe(ino, Purpose::Flush, None)
+        });
+        match outcome(probed.await) {
             Ok(_) => Ok(()),
             Err(Failure::File(error)) => Err(error),
             Err(Failure::Overtaken) => Err(Errno::IO),
             Err(Failure::Impossible(error)) => {
-                if error.raw_os_error() != Some(super::child::LEASED as i32) {
+                if error.raw_os_error() != Some(LEASED as i32) {
                     self.warn_once(&error);
                 }
                 // The kernel writes a dirty page back before it drops it. Older kernels do not wait

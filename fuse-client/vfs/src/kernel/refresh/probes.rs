@@ -9,11 +9,10 @@ use std::sync::{Arc, OnceLock};
 
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use parking_lot::Mutex;
-use rustix::fs::Statx;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Offer;
-use super::child::{self, Call};
+use super::child::{Call, Child, Seen};
 use crate::errno::FsResult;
 
 /// The directory in the mount's root in which probes find any file, even a removed one. Its name is
@@ -32,6 +31,9 @@ pub(super) enum Purpose {
     /// Writes mapped pages back.
     Flush,
 }
+
+/// The result of a probe's call, and what was offered to the kernel.
+pub(super) type Probed = (io::Result<Option<Seen>>, Option<FsResult<Offer>>);
 
 /// One system call of the mount on one of its files.
 pub struct Probe {
@@ -53,6 +55,8 @@ pub(super) struct Probes {
     running: Mutex<Vec<Arc<Probe>>>,
     /// The length of `running`. While it is 0, requests look at nothing else.
     count: AtomicUsize,
+    /// The children without a call. Some may have exited.
+    idle: Mutex<Vec<Child>>,
 }
 
 impl Probes {
@@ -69,13 +73,8 @@ impl Probes {
         self.running.lock().iter().find(is_caller).cloned()
     }
 
-    /// Blocks until the call has returned. Also returns what was offered to the kernel.
-    pub(super) fn run(
-        &self,
-        ino: u64,
-        purpose: Purpose,
-        offer: Option<Offer>,
-    ) -> (io::Result<Option<Statx>>, Option<FsResult<Offer>>) {
+    /// Blocks until the call has returned.
+    pub(super) fn run(&self, ino: u64, purpose: Purpose, offer: Option<Offer>) -> Probed {
         let probe = {
             let mut running = self.running.lock();
             let is_free =
@@ -100,7 +99,7 @@ impl Probes {
     }
 
     /// The mount keeps no descriptor of itself, because that would make `umount` fail.
-    fn call(&self, probe: &Probe) -> io::Result<Option<Statx>> {
+    fn call(&self, probe: &Probe) -> io::Result<Option<Seen>> {
         let mount_point = self.mount_point.get().ok_or(io::ErrorKind::NotFound)?;
         let directory = mount_point.join(OsStr::from_bytes(PROBE_DIRECTORY));
         let path = directory.join(format!("{}.{}", probe.ino, probe.slot));
@@ -109,10 +108,22 @@ impl Probes {
             Purpose::OfferLocked => Call::Chown,
             Purpose::Flush => Call::Close,
         };
-        child::call(
-            call,
-            &CString::new(path.into_os_string().into_vec())?,
-            &probe.pid,
-        )
+        let path = CString::new(path.into_os_string().into_vec())?;
+        let send = |child: Child| {
+            // The child's first request may arrive before `send` returns.
+            probe.pid.store(child.pid, Ordering::SeqCst);
+            let sent = child.send(call, &path).map(|()| child);
+            sent.inspect_err(|_| probe.pid.store(-1, Ordering::SeqCst))
+        };
+        let idle = std::iter::from_fn(|| self.idle.lock().pop());
+        let reused = idle
+            .filter(|it| !it.has_exited())
+            .find_map(|it| send(it).ok());
+        let child = reused.map_or_else(|| send(Child::start()?), Ok)?;
+        let result = child.result(call);
+        // Its next call must not be taken for this probe.
+        probe.pid.store(-1, Ordering::SeqCst);
+        self.idle.lock().push(child);
+        result
     }
 }

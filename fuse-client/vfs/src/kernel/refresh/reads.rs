@@ -106,7 +106,7 @@ impl Refresher {
                 drop(resizing);
                 self.cx.coherence.followed.add(ino);
                 let (seen, _) = self.probe(ino, Purpose::Look, None).await?;
-                return Ok(seen.map(|it| it.stx_size));
+                return Ok(seen.map(|it| it.size));
             }
             let entry = self.names.get_attr(ino).await.map_err(Failure::File)?;
             if entry.attr.size > end {
@@ -129,7 +129,7 @@ impl Refresher {
                 })
             });
             match timeout(PROBE_WAIT, select_all(probes)).await {
-                Ok((Ok(probed), ..)) => Ok(probed?.0.map(|it| it.stx_size)),
+                Ok((Ok(probed), ..)) => Ok(probed?.0.map(|it| it.size)),
                 _ => Err(Failure::Overtaken),
             }
         })
