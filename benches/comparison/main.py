@@ -81,10 +81,12 @@ def check_tools(settings: Settings) -> None:
     if "programs" in settings.groups:
         tools += ["git", "rsync", "sqlite3", "make", "cc", "ar"]
         files.append(settings.wheel)
+    if "commits" in settings.groups:
+        tools.append("mkfs.ext4")
     if "space" in settings.groups:
         tools.append("sqlite3")
     if "further" in settings.groups:
-        tools += ["dpkg", "dpkg-deb", "dpkg-query", "patch"]
+        tools += ["dpkg", "dpkg-deb", "dpkg-query", "patch", "sqlite3"]
     missing = [tool for tool in tools if not shutil.which(tool)]
     missing += [str(file) for file in files if not file.exists()]
     if missing:

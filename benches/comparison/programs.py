@@ -6,22 +6,21 @@ from pathlib import Path
 from launcher import juicefs
 from launcher.processes import Failure
 from launcher.programs import build
-from launcher.sandbox import CACHE
 
-from .settings import BUILDS, JUICEFS, Settings
+from .settings import BUILDS, ETCD, JUICEFS, Settings
 
 
 def provide(system: str, settings: Settings) -> Path | None:
     """The program that mounts `system`, or None if it needs none."""
+    if system in ("etcd", "replicated") and not ETCD.exists():
+        raise Failure("etcd is missing; run `scripts/setup bench`")
     if system in JUICEFS:
         program = settings.programs.get(system, juicefs.PROGRAM)
         if not program.exists() or not shutil.which("redis-server"):
             raise Failure("JuiceFS or Redis is missing; run `scripts/setup bench`")
         return program
     if system == "etcd":
-        if not (etcd := CACHE / "tools/etcd/bin/etcd").exists():
-            raise Failure("etcd is missing; run `scripts/setup bench`")
-        return etcd
+        return ETCD
     if system in settings.programs:
         return settings.programs[system]
     if system in BUILDS:

@@ -18,6 +18,7 @@ NAMES = {
     "etcd": "etcd",
     "juicefs": "JuiceFS",
     "tuned": "tuned JuiceFS",
+    "replicated": "tuned JuiceFS on etcd",
     "null": "null FUSE",
     "verifying": "verifying FUSE",
     "streaming": "streaming FUSE",

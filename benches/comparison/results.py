@@ -14,7 +14,7 @@ from launcher.processes import Failure
 from .settings import BUILDS, Conditions
 
 # Raise this when a workload changes, so that older files are no longer merged.
-FORMAT = 6
+FORMAT = 7
 # These conditions do not affect the systems whose results are reused.
 HELIOFS_ONLY = ("flood_seconds", "mount_flags", "node_flags")
 

@@ -23,14 +23,15 @@ ROUNDS=1              Trials of each group on each system. The tables show media
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
 ENCRYPT=0             1 encrypts the volumes with AES-256-GCM.
 BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
-NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
+NODES=3               Metadata nodes of heliofs and etcd. Redis has one server, and so does the group far.
 MOUNT_FLAGS="FLAG..." More flags for `heliofs mount`, such as "--inline-max 64K".
 NODE_FLAGS="FLAG..."  More flags for `heliofs meta`, such as "--inline-rate 8M".
 SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
 RESIDENT=0            1 keeps a virtual machine from returning its free memory to the host.
-SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, deferred, juicefs, tuned, etcd,
-                      null, verifying, streaming, local. Only programs and further have encrypted,
-                      deferred and tuned. The group space has encrypted, and commits has etcd.
+SYSTEMS="NAME..."     Run only these: heliofs, other, encrypted, deferred, juicefs, tuned, replicated,
+                      etcd, null, verifying, streaming, local. Only programs and further have
+                      encrypted, deferred, tuned and replicated. The group space has encrypted, and
+                      commits has etcd.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
 JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
@@ -59,6 +60,7 @@ SYSTEMS = {
     "encrypted": (*PROGRAMS, "space"),
     "deferred": PROGRAMS,
     "tuned": PROGRAMS,
+    "replicated": PROGRAMS,
     "etcd": ("commits",),
     "null": (*SYNTHETIC, "commits"),
     "verifying": ("large",),
@@ -66,7 +68,7 @@ SYSTEMS = {
     "local": ("names", *PROGRAMS),
 }
 BUILDS = ("heliofs", "other", "encrypted", "deferred")
-JUICEFS = ("juicefs", "tuned")
+JUICEFS = ("juicefs", "tuned", "replicated")
 NODES_MAX = 5
 
 PROGRAM_VARIABLES = {
@@ -76,6 +78,7 @@ PROGRAM_VARIABLES = {
     "deferred": "HELIOFS",
     "juicefs": "JUICEFS",
     "tuned": "JUICEFS",
+    "replicated": "JUICEFS",
     "null": "HELIOFS_LOAD",
     "verifying": "HELIOFS_LOAD",
     "streaming": "HELIOFS_LOAD",
@@ -85,6 +88,7 @@ PROGRAM_VARIABLES = {
 WHEEL = "setuptools-66.1.1-py3-none-any.whl"
 # The name under which a trial of the group commits finds its load generator.
 LOAD = "heliofs-load"
+ETCD = CACHE / "tools/etcd/bin/etcd"
 
 
 @dataclass(frozen=True)

@@ -17,7 +17,7 @@ from launcher.usage import cpu_seconds, memory_mib
 from .content import MIB, expect, verify, verify_piece, write
 from .resident import wait_for_compaction
 from .rows import ROWS
-from .settings import NODES_MAX, Conditions
+from .settings import ETCD, NODES_MAX, Conditions
 
 T = TypeVar("T")
 
@@ -217,26 +217,33 @@ class Deferred(Heliofs):
         return ["--deferred", *super().mount_arguments()]
 
 
-class Etcd(System):
-    """A cluster of etcd with its default options, which is the peer for the rate of commits."""
+class EtcdCluster:
+    """Starts etcd with its default options, and waits for a leader."""
 
-    def start(self) -> None:
-        self.nodes = range(1, self.conditions.nodes + 1)
-        peers = {node: f"http://127.0.0.1:{CONTROL_PORTS[node]}" for node in self.nodes}
+    def __init__(self, program: str, nodes: int, servers: Servers) -> None:
+        self.ports = list(NODE_PORTS.values())[:nodes]
+        peers = {node: f"http://127.0.0.1:{CONTROL_PORTS[node]}" for node in range(1, nodes + 1)}
         cluster = ",".join(f"node-{node}={url}" for node, url in peers.items())
         for node, peer in peers.items():
             name, url = f"node-{node}", f"http://127.0.0.1:{NODE_PORTS[node]}"
             flags = ["--listen-client-urls", url, "--advertise-client-urls", url]
             flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
             flags += ["--name", name, "--initial-cluster", cluster]
-            self.servers.start(name, self.program, *flags)
-        self.servers.retry(self.leader)
+            servers.start(name, program, *flags)
+        servers.retry(self.leader)
 
     def leader(self) -> str:
-        for port in (NODE_PORTS[node] for node in self.nodes):
+        for port in self.ports:
             if "\netcd_server_is_leader 1\n" in fetch(port, "/metrics"):
-                return f"http://127.0.0.1:{port}"
+                return f"127.0.0.1:{port}"
         raise Failure("etcd has no leader")
+
+
+class Etcd(System):
+    """The peer for the rate of commits."""
+
+    def start(self) -> None:
+        self.cluster = EtcdCluster(self.program, self.conditions.nodes, self.servers)
 
 
 class JuiceFS(Distributed):
@@ -250,9 +257,12 @@ class JuiceFS(Distributed):
         return ["--encrypt-rsa-key", "key.pem"]
 
     def create_volume(self, flags: list[str]) -> None:
+        self.start_metadata()
+        self.servers.retry(lambda: run(self.program, "format", *flags, self.url, "vol"))
+
+    def start_metadata(self) -> None:
         self.set_distance(FAR_ROUND_TRIP_MS if self.group == "far" else 0)
         juicefs.start_redis(self.servers, META_PORT)
-        self.servers.retry(lambda: run(self.program, "format", *flags, self.url, "vol"))
 
     def mount_arguments(self) -> list[str]:
         # These flags only turn off background work.
@@ -279,6 +289,15 @@ class Tuned(JuiceFS):
     def staged(self) -> list[str]:
         tops = Path.cwd().glob("*.cache/*/rawstaging")
         return [name for top in tops for _, _, names in os.walk(top) for name in names]
+
+
+class Replicated(Tuned):
+    """Tuned JuiceFS with its metadata in etcd, which has as many nodes as heliofs."""
+
+    def start_metadata(self) -> None:
+        cluster = EtcdCluster(str(ETCD), self.conditions.nodes, self.servers)
+        # Any other node would forward each request to the leader.
+        self.url = f"etcd://{cluster.leader()}/vol"
 
 
 class Null(System):
@@ -378,6 +397,7 @@ BY_NAME: dict[str, type[System]] = {
     "etcd": Etcd,
     "juicefs": JuiceFS,
     "tuned": Tuned,
+    "replicated": Replicated,
     "null": Null,
     "verifying": Verifying,
     "streaming": Streaming,

@@ -44,6 +44,9 @@ pub(crate) struct Options {
     /// a disk cache does that verifies its data.
     #[arg(long, conflicts_with = "keep_data")]
     verify: Option<PathBuf>,
+    /// Delay each write by this many milliseconds, as the file behind a slow loop device.
+    #[arg(long, default_value_t = 0)]
+    write_ms: u64,
 }
 
 /// Mounts one shared tree at each path on standard input, until the input ends.
@@ -53,6 +56,7 @@ pub(crate) fn serve(options: &Options) -> anyhow::Result<()> {
     let null = Null {
         cache: options.verify.as_ref().map(open).transpose()?.map(Arc::new),
         tree: Arc::new(RwLock::new(Tree::new())),
+        write_time: Duration::from_millis(options.write_ms),
         filler: (!options.keep_data).then(|| vec![0x5a; REQUEST_BYTES_MAX as usize].into()),
     };
     let mut config = Config::default();
@@ -75,6 +79,8 @@ struct Null {
     filler: Option<Arc<[u8]>>,
     /// See [`Options::verify`].
     cache: Option<Arc<File>>,
+    /// See [`Options::write_ms`].
+    write_time: Duration,
 }
 
 fn read_verified(cache: &File, offset: u64, length: usize, reply: ReplyData) {
@@ -216,6 +222,7 @@ impl Filesystem for Null {
             node.data[offset as usize..][..data.len()].copy_from_slice(data);
         }
         drop(tree);
+        std::thread::sleep(self.write_time);
         reply.written(data.len() as u32);
     }
 

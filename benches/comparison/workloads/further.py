@@ -1,7 +1,7 @@
 """The group `further`: programs that show whether the gains in `programs` carry over.
 
-Do not tune heliofs for them. Maildir delivery is no longer independent evidence, because links
-between delegated directories were optimized with it in mind.
+Do not tune heliofs for them. Maildir delivery and SQLite are not independent evidence, because
+links between delegated directories and unlocks were optimized with them in mind.
 """
 
 import difflib
@@ -15,10 +15,12 @@ from launcher.processes import capture
 from ..content import expect
 from ..systems import System
 from .programs import hosts
-from .programs.checks import expect_files, files_in
+from .programs.checks import expect_files, expect_rows, files_in
+from .programs.inputs import inserts
 
 FILES = 100
 FILES_PER_DIRECTORY = 10
+TRANSACTIONS = 1000
 # A line has 50 bytes, so a file has 2 to 40 kB.
 LINES = (40, 800)
 
@@ -59,8 +61,14 @@ def run(system: System) -> None:
     hosts.measure(system, f"patch -p1 on {count:,} files", 'patch -s -p1 -d "$A/tree" <"$S/diff"')
     hosts.shell('cp -r "$S/package/opt" "$A/logs"')
     hosts.measure(system, f"gzip -r of {count:,} files", 'gzip -r "$A/logs"')
+    rows = TRANSACTIONS * system.conditions.programs_scale
+    pragmas = "pragma journal_mode=wal; pragma synchronous=normal;\n"
+    (inputs / "inserts.sql").write_text(pragmas + inserts(rows))
+    label = f"SQLite with a WAL and synchronous=normal, {rows:,} transactions"
+    hosts.measure(system, label, 'sqlite3 "$A/wal.db" <"$S/inserts.sql" >&2')
 
     results = hosts.download(system)
+    expect_rows(results / "wal.db", "wal", rows)
     delivered = files_in(results / "mail/new").values()
     expect("the delivered mail", sorted(delivered), sorted(files.values()))
     expect_files(results / "mail/tmp", {})

@@ -33,15 +33,18 @@ def verify(inputs: Inputs, results: Path) -> None:
     capture("make", "-s", "-j2", "-C", inputs.directory / "c")
     expect_files(results / "c", files_in(inputs.directory / "c"))
 
-    query = "pragma integrity_check; pragma journal_mode; select count(*), sum(length(x)) from t"
-    totals = f"{inputs.transactions}|{inputs.transactions * ROW_BYTES}"
     for name, mode in (("journal.db", "delete"), ("wal.db", "wal")):
-        state = capture("sqlite3", results / name, query).decode().split()
-        expect(f"the state of {name}", state, ["ok", mode, totals])
+        expect_rows(results / name, mode, inputs.transactions)
 
     published = {path.name: publish.content(path.stem) for path in results.glob("out/*.done")}
     expect("the number of published results", len(published), 2 * inputs.results_per_host)
     expect_files(results / "out", published)
+
+
+def expect_rows(database: Path, mode: str, rows: int) -> None:
+    query = "pragma integrity_check; pragma journal_mode; select count(*), sum(length(x)) from t"
+    state = capture("sqlite3", database, query).decode().split()
+    expect(f"the state of {database.name}", state, ["ok", mode, f"{rows}|{rows * ROW_BYTES}"])
 
 
 def verify_trees(inputs: Inputs, results: Path) -> None:

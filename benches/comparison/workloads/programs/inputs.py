@@ -21,6 +21,11 @@ auto = false
 """
 
 
+def inserts(rows: int) -> str:
+    """A script for SQLite that adds each row in a transaction of its own."""
+    return "create table t(x);\n" + f"insert into t values (randomblob({ROW_BYTES}));\n" * rows
+
+
 class Inputs:
     def __init__(self, directory: Path, scale: int) -> None:
         self.directory = directory
@@ -48,8 +53,7 @@ class Inputs:
             "all.a: $(patsubst %.c,%.o,$(sort $(wildcard *.c)))\n\tar rcD $@ $^\n"
         )
 
-        inserts = f"insert into t values (randomblob({ROW_BYTES}));\n" * self.transactions
-        (self.directory / "inserts.sql").write_text(f"create table t(x);\n{inserts}")
+        (self.directory / "inserts.sql").write_text(inserts(self.transactions))
         shutil.copy(Path(__file__).with_name("publish.py"), self.directory)
         shutil.copy(WHEEL, self.directory)
 
