@@ -9,7 +9,6 @@
 
 mod access;
 mod bind_mounts;
-mod changed;
 mod close;
 pub mod content;
 pub mod file;

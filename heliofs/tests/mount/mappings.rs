@@ -135,3 +135,32 @@ assert 0 < len(children) < 10, children
         assert!((100 << 10..1 << 20).contains(&traffic[0]), "{traffic:?}");
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mapped_store_of_the_former_bytes_replaces_a_change_that_its_host_has_not_heard_of() {
+    const SCRIPT: &str = "
+import fcntl, mmap, os, sys
+far, near = (open(f'{it}/state', 'r+b', 0) for it in sys.argv[1:])
+pages = mmap.mmap(far.fileno(), 0)
+for turn in range(3):
+    fcntl.lockf(far, fcntl.LOCK_EX, 1, 2048)
+    assert pages[:4] == b'idle'
+    os.pwrite(near.fileno(), b'busy', 0)
+    os.fsync(near)
+    pages[:4] = b'idle'
+    fcntl.lockf(far, fcntl.LOCK_UN, 1, 2048)
+    assert open(near.name, 'rb').read(4) == b'idle', turn
+";
+    let cluster = without_expiry(1);
+    let link = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(40));
+    let url = format!("helio://{}/vol", link.address());
+    let (far, near) = (
+        Mount::at(&url, &cluster.token_file, None, &[]),
+        cluster.mount("vol"),
+    );
+    std::fs::write(near.join("state"), "idle".repeat(1024)).unwrap();
+    let mut python = Command::new("python3");
+    python.args(["-c", SCRIPT]).arg(&far.path).arg(&near.path);
+    assert!(python.status().unwrap().success());
+}

@@ -11,7 +11,6 @@ use heliofs_proto::v1::command::Op;
 use meta_client::Session;
 
 use super::Kernel;
-use super::changed::changed_parts;
 use super::write_space::Attempt;
 use crate::cancel;
 use crate::context::Changed;
@@ -132,15 +131,6 @@ impl Kernel {
             if end.is_none_or(|end| end > FILE_BYTES_MAX) {
                 return Err(Errno::FBIG);
             }
-            let changed = match how.uid {
-                None if !how.append => changed_parts(&state, &self.data.store(), offset, data),
-                _ => None,
-            };
-            let whole = 0..data.len();
-            let parts = changed.as_deref().unwrap_or(std::slice::from_ref(&whole));
-            if parts.is_empty() {
-                return Ok(Some(length));
-            }
             if !self
                 .data
                 .reservations
@@ -160,24 +150,22 @@ impl Kernel {
             if how.uid.is_none() {
                 state.mapping.page_written(Instant::now());
             }
-            for part in parts {
-                let write = Write {
-                    offset: offset + part.start as u64,
-                    bytes: &data[part.clone()],
-                    append: how.append.then(|| Append {
-                        end: state.known_end(),
-                        is_delegated: first && self.cx.session().owes_write_lease(Ino(inode.ino)),
-                    }),
-                    mtime: self.cx.now(),
-                    uid: how.uid,
-                    opener: file.user(),
-                    is_tentative: is_through,
-                };
-                let segment_bytes = self.cx.options.segment_bytes;
-                let filled = state.data.write(write, segment_bytes as usize);
-                if filled as u64 >= segment_bytes {
-                    self.data.seal(inode, &mut state, Sealing::FullSegments);
-                }
+            let write = Write {
+                offset,
+                bytes: data,
+                append: how.append.then(|| Append {
+                    end: state.known_end(),
+                    is_delegated: first && self.cx.session().owes_write_lease(Ino(inode.ino)),
+                }),
+                mtime: self.cx.now(),
+                uid: how.uid,
+                opener: file.user(),
+                is_tentative: is_through,
+            };
+            let segment_bytes = self.cx.options.segment_bytes;
+            let filled = state.data.write(write, segment_bytes as usize);
+            if filled as u64 >= segment_bytes {
+                self.data.seal(inode, &mut state, Sealing::FullSegments);
             }
             (first, offset != how.offset)
         };

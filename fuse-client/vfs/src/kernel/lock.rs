@@ -379,8 +379,6 @@ impl Kernel {
                 .deferral
                 .as_ref()
                 .inspect(|it| it.queue.hasten());
-            inode.state().mapping.unlocks += 1;
-            scopeguard::defer!(inode.state().mapping.unlocks -= 1);
             flushed = self.write_back_for(file, caller.pid).await;
         }
         // SQLite changes its mapped index in every transaction. While no other host has the file

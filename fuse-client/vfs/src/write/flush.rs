@@ -4,6 +4,7 @@
 //! caller gets an error, and the next flush tries again. Files that are flushed together share
 //! segments ([`super::pack`]) and commits.
 
+mod changed;
 mod overdue;
 
 use std::collections::VecDeque;
@@ -41,6 +42,8 @@ pub(crate) struct FilePart<'a> {
     extents: Vec<v1::Extent>,
     pieces: Vec<(u64, Vec<SentPiece>)>,
     attempts: Attempts,
+    /// An attempt has been sent with [only its changed sectors](changed).
+    was_reduced: bool,
 }
 
 impl<'a> FilePart<'a> {
@@ -116,6 +119,7 @@ impl<'a> Group<'a> {
                 extents,
                 pieces: vec![(number, part.to_vec())],
                 attempts: Attempts::default(),
+                was_reduced: false,
             }),
         }
     }
@@ -450,13 +454,19 @@ impl Data {
         }
         let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
         let generation = self.cx.generation();
-        let build = |entry: &_| v1::Commit {
-            files: group
-                .files
-                .iter_mut()
-                .map(|file| self.file_commit(file, entry))
-                .collect(),
-            segments: group.segments.clone(),
+        let mut is_reduced = false;
+        let build = |entry: &_| {
+            let parts = group.files.iter_mut();
+            let mut files: Vec<_> = parts.map(|file| self.file_commit(file, entry)).collect();
+            if let ([part], [file]) = (&mut group.files[..], &mut files[..])
+                && !part.was_reduced
+                && let Some(content) = &part.inode.state().content
+                && let Some(reduced) = changed::only_changed(file, content, &self.store())
+            {
+                (*file, part.was_reduced, is_reduced) = (reduced, true, true);
+            }
+            let segments = group.segments.clone();
+            v1::Commit { files, segments }
         };
         let mut timed_out = None;
         let committed = self.outbox.commit(&inos, build, &mut timed_out).await;
@@ -504,6 +514,10 @@ impl Data {
             let refused = match verdict {
                 Ok((attr, position)) => {
                     self.committed(&part, &attr, (position, generation));
+                    continue;
+                }
+                Err(ClientError::Verdict(FsError::Changed)) if is_reduced => {
+                    again.push(part.alone(&group.segments));
                     continue;
                 }
                 Err(ClientError::Verdict(FsError::Changed))

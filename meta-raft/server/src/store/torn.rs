@@ -152,7 +152,7 @@ fn judge(file: &[u8], is_log: bool) -> Verdict {
             })
     };
     let is_valid = |at| record(file, at).is_some_and(|it| is_own(at, it));
-    if intact == file.len() || is_log && is_zero(&file[intact..]) {
+    if intact == file.len() || is_log && intact > 0 && is_zero(&file[intact..]) {
         Verdict::Whole
     } else if is_unfinished(file, intact) && !(intact..file.len()).any(is_valid) {
         Verdict::Torn(intact)

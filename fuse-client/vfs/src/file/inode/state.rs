@@ -54,8 +54,6 @@ pub(crate) struct Mapping {
     pub(crate) closed_at: Option<Instant>,
     /// The dirty data includes such a page.
     has_data: bool,
-    /// The unlocks that are collecting the file's dirty pages.
-    pub(crate) unlocks: u32,
 }
 
 impl Mapping {

@@ -141,7 +141,7 @@ fn an_earlier_log_may_end_in_zeros_unless_they_have_replaced_a_record() {
     let (directory, log, ends) = database(&values(&[10, 10, 10]));
     let file = fs::read(&log).unwrap();
     fs::write(directory.path().join("999999.log"), &file[ends[1]..]).unwrap();
-    for (end, is_whole) in [(ends[1], true), (ends[0], false)] {
+    for (end, is_whole) in [(ends[1], true), (ends[0], false), (0, false)] {
         fs::write(&log, [&file[..end], &[0; PAGE]].concat()).unwrap();
         assert_eq!(drop_from_logs(directory.path()).is_ok(), is_whole);
     }
