@@ -155,7 +155,7 @@ fn write_ahead_logs(data_dir: &Path) -> Vec<PathBuf> {
 fn newest_log(data_dir: &Path) -> PathBuf {
     let newest = write_ahead_logs(data_dir).pop().unwrap();
     let (mut log, mut end) = (fs::read(&newest).unwrap(), 0);
-    while let Some(&[.., low, high, 1..]) = log.get(end..end + HEADER) {
+    while let Some(&[.., low, high, 1..=4]) = log.get(end..end + HEADER) {
         end += HEADER + usize::from(u16::from_le_bytes([low, high]));
         if BLOCK - end % BLOCK < HEADER
             && log
