@@ -811,9 +811,10 @@ async fn a_new_session_that_ends_before_its_welcome_is_begun_again() {
 
 #[tokio::test]
 async fn nobody_there_is_said_soon_and_with_the_addresses() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    // It refuses connections, and keeps other tests from getting its port.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
     let with_deadline = |seconds| {
         let options = ClusterOptions {
             deadline: Duration::from_secs(seconds),
