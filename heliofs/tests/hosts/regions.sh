@@ -51,7 +51,8 @@ as() { heliofs "${@:2}" --token-file "$SECRETS/$1.token" --tls-ca "$SECRETS/ca.p
 # What a repeated command must leave alone.
 fingerprint() {
     sha256sum "$SECRETS"/* 10.*/root/etc/{heliofs/*,fstab}
-    pgrep -f '^/usr/bin/heliofs meta|^heliofs mount-worker'
+    # A worker's short-lived child has the same command line, but another name.
+    pgrep -lf '^/usr/bin/heliofs meta|^heliofs mount-worker' | grep -v heliofs-probe
 }
 
 check_security() {
