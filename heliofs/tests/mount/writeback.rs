@@ -825,6 +825,9 @@ fn a_file_that_several_mounts_have_open_is_stored_by_fsync() {
     let mount = set.mount(&[HELD, &["--io-timeout", "1s"]].concat());
     let other = set.other();
     fs::write(other.join("file"), content(1, 50_000)).unwrap();
+    // This ends the writer's read lease, under which the leader would hear of an open only later.
+    fs::hard_link(other.join("file"), other.join("link")).unwrap();
+    fs::remove_file(other.join("link")).unwrap();
     let _theirs = File::open(other.join("file")).unwrap();
     let file = File::options()
         .write(true)
