@@ -116,6 +116,11 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// do so once its stream has ended. Longer than a mount needs to find a new leader, and shorter than operations wait.
 pub const LEASE_WAIT: Duration = Duration::from_secs(5);
 
+/// How long the kernel may use a cached entry beyond its timeout. It starts that timeout only when
+/// the thread that asked runs again, and rounds it up.
+#[doc(hidden)]
+pub const KERNEL_SLACK: Duration = Duration::from_millis(250);
+
 /// A mirror reports every second. One that is silent for this long may have been promoted by force,
 /// so the other regions start to check for that. An election at the mirror takes less time.
 pub const MIRROR_SILENT_AFTER: Duration = Duration::from_secs(10);

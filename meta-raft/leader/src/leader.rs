@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, FsError, command::Op};
@@ -12,7 +13,6 @@ use tokio::sync::watch;
 use crate::damage::Damage;
 use crate::hub::{Hub, VolumeSessions};
 use crate::leadership::Leadership;
-use crate::outbox::LEASE_SLACK;
 use crate::{Node, ProposeError, Records};
 
 /// Serves sessions in each term that its node leads: run [`Leader::reign`], and give streams to [`Leader::attach`].
@@ -147,7 +147,7 @@ impl Leader {
         let (leader, volume) = (Arc::clone(self), Arc::clone(volume));
         // A session that is marked as ending never expires, so this must outlive the caller.
         let ended = spawn_boxed(async move {
-            tokio::time::sleep_until((heard + volume.lease + LEASE_SLACK).into()).await;
+            tokio::time::sleep_until((heard + volume.lease + KERNEL_SLACK).into()).await;
             if !volume.soft().is_over() {
                 leader.end_session(&volume, session).await;
             }

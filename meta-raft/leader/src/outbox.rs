@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
@@ -20,10 +21,6 @@ use tonic::Status;
 
 use crate::allowance::Account;
 use crate::confined::Confined;
-
-/// How much longer than its lease a client may use a name: a kernel starts an entry's timeout only
-/// when the thread that asked runs again.
-pub(crate) const LEASE_SLACK: Duration = Duration::from_millis(250);
 
 /// A frame is closed when it holds this many bytes: far below the largest gRPC message, above which batching gains nothing.
 const FRAME_BYTES_TARGET: usize = 256 << 10;
@@ -208,7 +205,7 @@ impl Outbox {
     #[must_use]
     pub fn confirming(self, lease: Duration) -> Self {
         Self {
-            name_lifetime: Some(lease + LEASE_SLACK),
+            name_lifetime: Some(lease + KERNEL_SLACK),
             ..self
         }
     }

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FileKind, command::Op, request, response};
@@ -35,11 +36,8 @@ const ENTRY_BYTES: usize = 96;
 /// recall waits instead, so this is short.
 const LEND_FOR: Duration = Duration::from_millis(50);
 
-/// The kernel starts a timeout only when the thread that asked runs again, and rounds it up.
-const LEND_SLACK: Duration = Duration::from_millis(250);
-
 /// How long a recall waits after a name was lent.
-pub(super) const LENT_FOR: Duration = LEND_FOR.saturating_add(LEND_SLACK);
+pub(super) const LENT_FOR: Duration = LEND_FOR.saturating_add(KERNEL_SLACK);
 
 enum Known {
     /// An encoded `Opened`. That is compact, and does not keep the buffer of its frame alive.

@@ -10,6 +10,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::v1;
 use tokio::sync::Notify;
@@ -24,9 +25,6 @@ pub(super) const IDLE_LEASES: u32 = 5;
 /// A session whose lease is unused rests when the leader has asked it this often to confirm a change
 /// or to return a read lease. A single change is not worth the round trip after the rest.
 const ASKED_MAX: u32 = 3;
-
-/// A kernel starts the timeout of an entry only when the thread that asked runs again.
-pub(super) const KERNEL_SLACK: Duration = Duration::from_millis(250);
 
 /// The time between the pings of a resting session. A leader expects one within two leases, and
 /// HTTP/2 would send its own after two seconds.

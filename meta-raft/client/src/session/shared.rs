@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::ids::Epoch;
 use heliofs_proto::v1;
@@ -461,7 +462,7 @@ impl Shared {
             self.keep_contact(now, &welcome);
             self.lease.revoke();
             self.distrust_caches();
-            let is_unused = self.lease.is_unused(rest::KERNEL_SLACK, now);
+            let is_unused = self.lease.is_unused(KERNEL_SLACK, now);
             self.rest.is_announced.store(is_unused, Ordering::SeqCst);
         }
     }

@@ -189,17 +189,27 @@ impl VolumeState {
     }
 
     /// Leases a directory or a `file` as it was read, unless another session may be writing it.
-    fn grant_read_lease(
+    pub(super) fn lease_unless_written(
         &mut self,
         session: u64,
         read: (u64, Position),
         file: Option<v1::Attr>,
     ) -> bool {
         let post = self.sessions.post(self.seen, Instant::now());
-        let is_granted = self.writers.others(session, read.0).next().is_none()
-            && self.grants.lease(session, read, file, &self.opens, post);
+        self.writers.others(session, read.0).next().is_none()
+            && self.grants.lease(session, read, file, &self.opens, post)
+    }
+
+    /// A reader's lease is also recalled early when its directory is being emptied.
+    fn grant_read_lease(
+        &mut self,
+        session: u64,
+        read: (u64, Position),
+        file: Option<v1::Attr>,
+    ) -> bool {
+        let is_granted = self.lease_unless_written(session, read, file);
         if let Some(file) = file.filter(|_| is_granted && !self.mirror) {
-            self.grants.removals.leased(file.parent, read.0, post.now);
+            self.grants.removals.leased(file.parent, read.0, Instant::now());
         }
         is_granted
     }

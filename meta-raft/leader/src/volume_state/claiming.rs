@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::ids::VolumeId;
 use meta_core::claims::{self, Kind};
 use meta_core::{Corruption, View};
@@ -10,7 +11,6 @@ use meta_core::{Corruption, View};
 use super::VolumeState;
 use crate::claims::{FLUSHED, KEPT_FOR, NEEDS_RESET};
 use crate::hub::SessionTimings;
-use crate::outbox::LEASE_SLACK;
 
 /// A dead session's silence is recorded this often before it expires. A leader change loses what
 /// has passed since the last time.
@@ -148,6 +148,6 @@ impl VolumeState {
     pub(crate) fn has_lapsed(&self, session: u64, lease: Duration, now: Instant) -> bool {
         let known = self.sessions.get(session);
         self.claims.is_indexed(session)
-            && known.is_some_and(|it| now >= it.heard + lease + LEASE_SLACK)
+            && known.is_some_and(|it| now >= it.heard + lease + KERNEL_SLACK)
     }
 }

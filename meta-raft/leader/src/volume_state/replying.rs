@@ -92,14 +92,6 @@ impl VolumeState {
         let Some((file, at)) = file.zip(reply.position).filter(|_| !self.mirror) else {
             return false;
         };
-        let post = self.sessions.post(self.seen, Instant::now());
-        self.writers.others(session, file.ino).next().is_none()
-            && self.grants.lease(
-                session,
-                (file.ino, at.into()),
-                Some(file),
-                &self.opens,
-                post,
-            )
+        self.lease_unless_written(session, (file.ino, at.into()), Some(file))
     }
 }

@@ -10,12 +10,10 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::v1::{self, FileKind};
 
 use crate::types::KERNEL_LIFETIME_MAX;
-
-/// The kernel starts a timeout only when the thread that asked runs again, and rounds it up.
-const TIMEOUT_SLACK: Duration = Duration::from_millis(250);
 
 /// An entry counts as being in use for this long after the kernel was told of it.
 const IN_USE_FOR: Duration = KERNEL_LIFETIME_MAX.saturating_mul(2);
@@ -48,7 +46,7 @@ pub(crate) struct Dentry {
 impl Dentry {
     /// Until when a thread may still set the entry's timeout, which would undo an expiry.
     pub(super) fn renewing_until(&self) -> Option<Instant> {
-        (self.is_renewed && self.until > self.told).then_some(self.told + TIMEOUT_SLACK)
+        (self.is_renewed && self.until > self.told).then_some(self.told + KERNEL_SLACK)
     }
 
     pub(super) fn is_in_use(&self, now: Instant) -> bool {
@@ -187,7 +185,7 @@ impl Dentries {
         let is_contended = directory.contended[usize::from(is_directory)] > Some(now);
         let (lifetime, until) = match is_contended || lifetime.is_zero() {
             true => (Duration::ZERO, now),
-            false => (lifetime, now + lifetime + TIMEOUT_SLACK),
+            false => (lifetime, now + lifetime + KERNEL_SLACK),
         };
         if let Some(known) = directory.entries.get_mut(name).filter(|it| it.ino == ino) {
             known.told = now;

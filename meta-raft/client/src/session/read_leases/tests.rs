@@ -90,7 +90,7 @@ fn a_lease_goes_back_only_when_the_kernel_no_longer_denies_its_names() {
     assert!(!leases.recall(DIRECTORY, now));
     assert!(leases.lend((DIRECTORY, b"x"), SECOND, now).is_zero());
     assert!(leases.due(now + LEND_FOR).is_empty());
-    assert_eq!(leases.due(now + LEND_FOR + LEND_SLACK), [DIRECTORY]);
+    assert_eq!(leases.due(now + LEND_FOR + KERNEL_SLACK), [DIRECTORY]);
     assert_eq!(leases.lent_until(), None);
 }
 

@@ -87,7 +87,7 @@ async fn a_session_that_delays_others_rests_as_soon_as_its_kernel_has_nothing_le
         }
     };
     until_announced(&mut line).await;
-    assert!(BootInstant::now() >= lent_until + crate::session::rest::KERNEL_SLACK);
+    assert!(BootInstant::now() >= lent_until + heliofs_proto::limits::KERNEL_SLACK);
     assert!(!session.lease_valid());
     let frame = loop {
         let frame = line.frame().await.unwrap();
