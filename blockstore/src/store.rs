@@ -21,6 +21,7 @@
 
 mod buckets;
 mod damage_log;
+mod demand;
 mod direct;
 mod encoded;
 mod fetch;
@@ -62,6 +63,8 @@ use crate::segment::page::Compression;
 use crate::{
     EncodedSegment, FrameNumber, FrameRange, SegmentBuilder, StoreError, StoreOptions, VolumeKey,
 };
+#[doc(hidden)]
+pub use demand::Demand;
 use fetch::{Reuse, Shared};
 pub use second::CopyNews;
 use second::Second;
@@ -166,6 +169,13 @@ impl SegmentStore {
     /// Bytes that reads have brought from the second bucket; 0 without one.
     pub fn second_read_bytes(&self) -> u64 {
         self.shared.second.as_ref().map_or(0, Second::read_bytes)
+    }
+
+    /// Collects the segments that reads need from the second bucket, from now on.
+    #[doc(hidden)]
+    pub fn demand(&self) -> Option<Arc<Demand>> {
+        let second = self.shared.second.as_ref()?;
+        Some(Arc::clone(second.demand.get_or_init(Arc::default)))
     }
 
     /// The second bucket, if there is one.

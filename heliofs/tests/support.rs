@@ -39,6 +39,7 @@ pub mod process;
 pub mod relay;
 pub mod s3;
 pub mod secured;
+pub mod sites;
 pub mod spawner;
 pub mod token;
 pub mod user;

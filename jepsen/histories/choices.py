@@ -118,6 +118,9 @@ def _mirrors(model: Model, name: str) -> Iterator[str]:
     options += [] if region.size else ["three"]
     yield from _variants((f"mirror {name} shared",), *options)
     yield from _variants((f"mirror {name} replica",), "s3", "slow", *options)
+    if model.has_replica_uses:
+        forms = (f"mirror {name} replica on-demand", f"mirror {name} replica s3 on-demand")
+        yield from _variants(forms, *options)
     in_use = {model.bucket, *(it.region.bucket for it in model.sites.values() if it.exists)}
     if region.bucket and region.bucket not in in_use:
         yield from _variants((f"mirror {name} former",), "slow", *options)
@@ -129,13 +132,16 @@ def _on_replica(model: Model, name: str) -> Iterator[str]:
         return
     if site.disk.complete & set(model.allowed[0].items()) and not model.has_faults:
         yield f"disaster {name}"
-    if site.disk.slow:
+    if site.disk.slow or site.disk.on_demand:
         return
     yield f"throttle {name}"
     # The source bucket must have everything, and no other site may depend on this one.
     is_leaf = all(model.middle_of(it) != name for it in model.sites)
     is_direct = site.disk.mirror_of == owner and not model.sites[owner].disk.slow
     is_current = site.disk.shown == len(model.trees) - 1 and not model.forked
+    can_keep = model.has_replica_uses and site.region.bucket not in model.kept
+    if can_keep and is_direct and is_current and not (model.has_faults or model.has_lost_objects):
+        yield f"keep {name}"
     if site.disk.replica == "s3" and is_leaf and is_direct and is_current and not model.has_faults:
         yield from (f"break-replica {name} {fault}" for fault in ("down", "full", "denied"))
 

@@ -79,6 +79,8 @@ class Observation:
     visits: Mapping[str, Visit]
     # The moments that the backup offers, with None for one that cannot be mounted.
     moments: Mapping[str, Tree | None] = field(default_factory=dict)
+    # What the buckets of `Model.kept` show of their moment, without any cluster.
+    kept: Mapping[str, Tree | None] = field(default_factory=dict)
     # Whether the backup has caught up with the only writer.
     backed_up: bool = True
     # The volumes of `Model.mutual` whose new data did not reach their running mirror.

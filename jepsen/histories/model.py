@@ -35,6 +35,8 @@ class Disk:
     revoked: set[str] = field(default_factory=set)
     # Its replica bucket is filled so slowly that it keeps a backlog.
     slow: bool = False
+    # Its replica bucket gets only what the site reads.
+    on_demand: bool = False
     # The kind of its replica bucket, `file` or `s3`. None if it shares its source's.
     replica: str | None = None
     # It was set up behind another mirror.
@@ -105,6 +107,8 @@ class Backup:
 class Model:
     can_recover_in_place: bool = True
     can_mirror_mutually: bool = True
+    # Mirrors can keep a backup, and copy on demand.
+    has_replica_uses: bool = True
     # The number of the next step, which makes versions and the names of buckets and tokens unique.
     number: int = 1
     sites: dict[str, Site] = field(default_factory=lambda: {name: Site() for name in SITES})
@@ -129,6 +133,8 @@ class Model:
     trees: list[Tree] = field(default_factory=lambda: [{}])
     allowed: list[Tree] = field(default_factory=lambda: [{}])
     drills: dict[str, list[Tree]] = field(default_factory=dict)
+    # The replica buckets that have a mirror's backup, each with the files when it was turned on.
+    kept: dict[str, Tree] = field(default_factory=dict)
     # The volumes that mirrors have formatted, each with the sites that write and mirror it.
     mutual: dict[str, tuple[str, str]] = field(default_factory=dict)
     # The mounts that outlive the steps, each with the sites that it names.
@@ -177,6 +183,7 @@ class Model:
             for other, site in self.sites.items()
             if other != name and site.serves and site.disk.role is Role.MIRROR and site.disk.replica
             if site.disk.mirror_of == self.owner and site.disk.shown == len(self.trees) - 1
+            if not site.disk.on_demand
         )
         return next(relays, None)
 
@@ -298,6 +305,8 @@ class Model:
                 assert self.owner
                 disk = self.sites[self.owner].disk
                 disk.revoke({disk.tokens[-1]})
+            case "move-bucket":
+                self.kept.pop(self.bucket, None)
             case "move-backup":
                 # Earlier moments stay in the former bucket.
                 self.backup.promised.clear()
@@ -332,12 +341,15 @@ class Model:
                 if outcome.ok and "shared" not in step.arguments:
                     site.disk.replica = "s3" if "s3" in step.arguments else "file"
                 site.disk.slow = outcome.ok and "slow" in step.arguments
+                site.disk.on_demand = outcome.ok and "on-demand" in step.arguments
                 if "mutual" in step.arguments:
                     self.mutual[f"own{self.number}"] = (name, self.owner)
                     self.sites[self.owner].region.sources[f"own{self.number}"] = name
                     self.sites[self.owner].degraded = False
             case "throttle":
                 site.disk.slow = outcome.ok
+            case "keep" if outcome.ok and site.region.bucket:
+                self.kept[site.region.bucket] = self.allowed[0]
             case "break-replica":
                 self.broken_replica = name
             case "disaster":
@@ -357,6 +369,8 @@ class Model:
                 site.up, site.disk, site.has_node_image = True, deepcopy(site.saved), False
                 # Its bucket has not gone back with it.
                 site.disk.complete.clear()
+                # The old disk may not know of the backup.
+                self.kept.pop(site.region.bucket or "", None)
                 self.forked |= site.disk.role is Role.SOURCE
                 # An old disk has no credentials for a bucket to which the backup has moved since.
                 knows_backup = self.has_backup and site.saved_backup == self.backup_bucket
@@ -428,6 +442,8 @@ class Model:
             case "destroy":
                 site.disk.role, site.saved = Role.DESTROYED, None
                 self.destroyed = name == self.owner
+                if self.destroyed:
+                    self.kept.pop(self.bucket, None)
 
     def _accept_announced_loss(self, site: Site, outcome: Outcome) -> None:
         """No announcement excuses the loss of what the site has already shown."""
@@ -439,5 +455,6 @@ class Model:
         self.takeovers += 1
         self.unchanged_since = None
         self.sites[name].disk.role = Role.SOURCE
+        self.sites[name].disk.on_demand = False
         self.sites[name].uninformed = False
         self.backup.current = False

@@ -63,7 +63,9 @@ class Runner:
         return result
 
     def _run_steps(self, world: World, source: Source, result: Result) -> None:
-        model = Model(world.can_recover_in_place(), world.can_mirror_mutually())
+        model = Model(
+            world.can_recover_in_place(), world.can_mirror_mutually(), world.has_replica_uses()
+        )
         for step in source(model):
             self._pause(0)
             result.steps.append(step)

@@ -99,6 +99,8 @@ def _on_site(model: Model, step: Step) -> list[str]:
             ]
         case "throttle":
             return [f"try throttle {name}"]
+        case "keep":
+            return [f"try keep {name} {model.owner} {model.sites[name].region.bucket}"]
         case "break-replica":
             bucket = model.sites[name].region.bucket
             return [
@@ -197,6 +199,8 @@ def _mirror(model: Model, step: Step) -> list[str]:
     bucket = former if former and "former" in step.arguments else f"bucket{model.number}"
     give = f"heliofs mirror bucket ${name}/vol {_bucket(bucket, 's3' in step.arguments)}"
     give = f"try insist when_free {give}"
+    if "on-demand" in step.arguments:
+        give += " --copy on-demand"
     if "slow" not in step.arguments:
         return [*lines, give]
     reader = f"heliofs admin create token ${name}/vol --read-only >{name}/reader"
@@ -254,10 +258,14 @@ def past(model: Model, moment: str) -> str:
     return f"past {_moment(moment)} {backup(model)}"
 
 
+def kept(bucket: str) -> str:
+    return f"past $(cat kept-{bucket}) ~/{bucket} vol"
+
+
 def catches_up(model: Model, name: str) -> str:
     """With its objects, unless some were deleted for good. The operator keeps a worker running."""
     wait = f"caught_up {name} {model.owner}"
-    if model.has_lost_objects:
+    if model.has_lost_objects or model.sites[name].disk.on_demand:
         return wait
     return f"{wait} && {{ fill_replica {name}; {wait} --data; }}"
 

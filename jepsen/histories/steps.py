@@ -25,8 +25,9 @@ GRAMMAR = {
     "revoke": "",
     "move-bucket": "",
     "move-backup": "",
-    "mirror": f"{SITE} (shared|replica|former)( s3)?( slow)?( chained)?( mutual)?( three)?",
+    "mirror": f"{SITE} (shared|replica|former)( s3)?( slow| on-demand)?( chained)?( mutual)?( three)?",
     "throttle": SITE,
+    "keep": SITE,
     "break-replica": f"{SITE} (down|full|denied)",
     "disaster": SITE,
     "retire": SITE,
@@ -57,7 +58,10 @@ GRAMMAR = {
     "heal": "",
 }
 # The arguments that lead to states of their own, so that a run counts them like steps.
-OPTIONS = ("three", "no-backup", "read-only", "former", "s3", "slow", "chained", "mutual", "bare")
+OPTIONS = (
+    *("three", "no-backup", "read-only", "former", "s3"),
+    *("slow", "on-demand", "chained", "mutual", "bare"),
+)
 
 
 @dataclass(frozen=True)

@@ -38,6 +38,9 @@ class World:
     def can_mirror_mutually(self) -> bool:
         return self._run("heliofs meta --help | grep -e --mirror-tls-ca", quiet=True).ok
 
+    def has_replica_uses(self) -> bool:
+        return self._run("heliofs mirror bucket --help | grep -e on-demand", quiet=True).ok
+
     def perform(self, title: str, commands: Sequence[str]) -> Outcome:
         self.script += ["", f"# {title}"]
         print(f"\n# {title}", file=self._log)
@@ -83,7 +86,11 @@ class World:
         if not (model.bucket_is_down or model.destroyed or model.survivor):
             cached = {it: parse_tree(self._record(f"revisit {it}").output) for it in seen.writers}
             seen = self._with_backup(model, replace(seen, cached=cached))
-        return replace(seen, ended=time.monotonic())
+        broken = model.sites[model.broken_replica].region.bucket if model.broken_replica else None
+        gone = set(model.kept) - {model.sites[model.survivor].region.bucket} if model.survivor else ()
+        readable = (it for it in model.kept if it not in (model.outage, broken, *gone))
+        kept = {it: parse_tree(self._run(shell.kept(it)).output) for it in readable}
+        return replace(seen, kept=kept, ended=time.monotonic())
 
     def buckets(self, model: Model, site: str) -> tuple[str, str | None]:
         """The volume's bucket and the backup's separate one, as an operator would note them."""
@@ -112,7 +119,8 @@ class World:
                 caught_up = self._record(shell.catches_up(model, name)).ok
             elif owner and health.ok:
                 caught_up = self._run(f"caught_up {name} {owner}").ok
-            if owner and site.disk.replica and not (site.disk.slow or model.outage):
+            is_partial = site.disk.slow or site.disk.on_demand
+            if owner and site.disk.replica and not (is_partial or model.outage):
                 complete = self._run(f"caught_up {name} {owner} --data").ok
         tokens = sorted(site.disk.revoked) + (site.disk.tokens if step.kind == "recover" else [])
         return replace(

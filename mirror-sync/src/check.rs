@@ -80,6 +80,8 @@ struct Check<'a> {
     lost: Vec<v1::LostCopy>,
     /// What is in the source's bucket can be told, and put back.
     source: bool,
+    /// The replica bucket is expected to lack most objects.
+    on_demand: bool,
     /// When the lease was renewed last by a question of its own.
     renewed: Instant,
 }
@@ -147,6 +149,7 @@ impl Checker {
             counts: state.now.unwrap_or_default(),
             lost: Vec::new(),
             source: true,
+            on_demand: lease.on_demand,
             renewed: Instant::now(),
         };
         check.look_at_source(lease.following).await;
@@ -309,7 +312,19 @@ impl Check<'_> {
         let buckets = &self.checker.buckets;
         self.counts.segments += segments.len() as u64;
         let own = listed(&buckets.own, group).await?;
-        for segment in segments {
+        let mut lacking = Vec::new();
+        if self.on_demand {
+            let ids: Vec<_> = segments.iter().map(|it| it.id).collect();
+            lacking = self
+                .checker
+                .host
+                .session()
+                .demand(&ids, true)
+                .await?
+                .lacking;
+        }
+        let is_expected = |it: &&v1::Segment| lacking.binary_search(&it.id).is_err();
+        for segment in segments.iter().filter(is_expected) {
             self.renew().await?;
             if let Some(replace) = wrong(&buckets.own, &own, segment).await? {
                 // The leader knows whether it is missed already, or was freed.

@@ -1,6 +1,7 @@
 //! Copies objects from the source region's bucket into this region's: tasks are leased from the mirror's leader, pulled,
 //! verified, uploaded and reported in batches. Any number of copiers share the work; each mount of the mirror is one.
 
+mod demand;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,6 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+#[doc(hidden)]
+pub use self::demand::report_demand;
 pub(crate) use self::transfer::is_whole;
 use self::transfer::{Ended, Failure, States, Transfer, Whence};
 
@@ -308,7 +311,7 @@ impl Copier {
             wanted: wanted.iter().map(|it| it.0).collect(),
             working: self.under_way.iter().copied().collect(),
             error: problem.unwrap_or_else(|| self.error.clone()),
-            check: None,
+            ..v1::TakeCopies::default()
         };
         match self.host.session().ask_for_copies(ask).await {
             Ok(copies) => {

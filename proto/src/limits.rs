@@ -116,6 +116,14 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// do so once its stream has ended. Longer than a mount needs to find a new leader, and shorter than operations wait.
 pub const LEASE_WAIT: Duration = Duration::from_secs(5);
 
+/// The most segments that one request about copies may name. It bounds the entry that records them.
+#[doc(hidden)]
+pub const SEGMENTS_PER_COPY_REQUEST: usize = 1000;
+
+/// The item level from which nodes know replicas on demand and the backups of mirrors.
+#[doc(hidden)]
+pub const REPLICA_USES_LEVEL: u32 = 8;
+
 /// How long the kernel may use a cached entry beyond its timeout. It starts that timeout only when
 /// the thread that asked runs again, and rounds it up.
 #[doc(hidden)]

@@ -69,10 +69,20 @@ impl v1::FormerBucket {
 }
 
 impl v1::CopyState {
-    /// Whether objects remain to be copied into the region's bucket.
+    /// Whether the region's bucket lacks objects that could be copied into it.
     #[doc(hidden)]
     pub fn is_filling(&self) -> bool {
         self.first_walk || self.pending_segments > 0
+    }
+
+    /// The number and the size of the segments that are waiting to be copied.
+    #[doc(hidden)]
+    pub fn backlog(&self) -> (u64, u64) {
+        if self.on_demand {
+            (self.wanted_segments, self.wanted_bytes)
+        } else {
+            (self.pending_segments, self.pending_bytes)
+        }
     }
 
     /// Whether the region's bucket has every object.

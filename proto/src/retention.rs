@@ -87,3 +87,52 @@ impl Retention {
         segment.epoch().0 < self.recovered_epoch
     }
 }
+
+impl v1::MirrorBackup {
+    /// The set that is being written.
+    #[doc(hidden)]
+    pub fn open_set(&self) -> Option<&v1::BackupSet> {
+        self.sets.last().filter(|set| set.ended == 0)
+    }
+
+    /// Whether the backup has a set open whenever the volume follows a source.
+    #[doc(hidden)]
+    pub fn is_on(&self) -> bool {
+        !self.is_inherited && !self.is_removing
+    }
+
+    /// Objects that lose their last reference after this position must be kept.
+    #[doc(hidden)]
+    pub fn oldest(&self) -> Option<Position> {
+        let horizon =
+            |set: &v1::BackupSet| set.horizon.as_ref().map_or(Position::START, Moment::at);
+        self.sets.iter().map(horizon).min()
+    }
+
+    /// Whether an object must be kept that has no reference and is not in the deletion queue.
+    #[doc(hidden)]
+    pub fn needs_unqueued(&self) -> bool {
+        self.sets.iter().any(|set| set.horizon.is_none())
+    }
+
+    /// The backup in the form of an ordinary one, with the horizon of its open set.
+    #[doc(hidden)]
+    pub fn retention(&self) -> Retention {
+        Retention {
+            backup: self.settings.clone().filter(|_| !self.is_removing),
+            horizon: self.open_set().and_then(|set| set.horizon.clone()),
+            removing: self.is_removing,
+            ..Retention::default()
+        }
+    }
+
+    /// The volume's encryption, with every wrapped key that is kept.
+    #[doc(hidden)]
+    pub fn kept_encryption(&self) -> Option<v1::Encryption> {
+        let keys = self.keys.iter().filter_map(|it| it.key.clone());
+        Some(v1::Encryption {
+            keys: keys.collect(),
+            ..self.encryption.clone()?
+        })
+    }
+}

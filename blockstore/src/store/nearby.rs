@@ -134,6 +134,24 @@ impl Shared {
         part: Part,
         attempt: u32,
     ) -> Result<(Bytes, Origin), StoreError> {
+        let (bytes, origin) = self.nearest_part(segment, part, attempt).await?;
+        // A proxy does not say from which bucket it has the object.
+        if let Some(second) = self
+            .second
+            .as_ref()
+            .filter(|_| !matches!(origin, Origin::Own))
+        {
+            second.note_read(segment);
+        }
+        Ok((bytes, origin))
+    }
+
+    async fn nearest_part(
+        &self,
+        segment: SegmentId,
+        part: Part,
+        attempt: u32,
+    ) -> Result<(Bytes, Origin), StoreError> {
         let nearby = self.nearby.as_ref().filter(|nearby| nearby.is_there());
         if attempt > 0 {
             let first_was_near = nearby.is_some() || self.replica.load().is_some();

@@ -4,8 +4,8 @@
 //! that the own bucket was believed to hold.
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
+use super::demand::Demand;
 use super::nearby::Part;
 use crate::StoreError;
 use crate::object::Bucket;
@@ -70,6 +71,7 @@ pub(super) struct Second {
     segment_bytes: u64,
     /// Bytes that came from the bucket.
     read_bytes: AtomicU64,
+    pub(super) demand: OnceLock<Arc<Demand>>,
 }
 
 impl Second {
@@ -87,6 +89,7 @@ impl Second {
             room: Arc::new(Semaphore::new(BROUGHT_BYTES)),
             segment_bytes,
             read_bytes: AtomicU64::new(0),
+            demand: OnceLock::new(),
         };
         (second, heard)
     }
@@ -126,6 +129,13 @@ impl Second {
     pub(super) fn tell(&self, news: CopyNews) {
         // Full: what is lost is met again, and what was pulled is pulled again.
         self.news.try_send(news).ok();
+    }
+
+    /// A read has got the segment from elsewhere than the own bucket.
+    pub(super) fn note_read(&self, segment: SegmentId) {
+        if let Some(demand) = self.demand.get() {
+            demand.add(segment);
+        }
     }
 
     /// The object may become the copy.

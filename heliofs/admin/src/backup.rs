@@ -10,6 +10,7 @@ pub(crate) mod origin;
 pub mod past;
 pub mod recover;
 pub mod restore;
+pub(crate) mod sets;
 pub mod settings;
 mod state;
 pub mod time;

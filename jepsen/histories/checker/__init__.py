@@ -30,15 +30,17 @@ RULES = (
     "survival",
     "copying",
     "fallback",
+    "kept",
 )
 
 
 def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> list[Violation]:
     """The model has applied the step, and has not learned from the observation yet."""
     if model.survivor:
-        return list(replicas.survival(model, model.survivor, outcome, seen))
+        return [*replicas.survival(model, model.survivor, outcome, seen), *replicas.kept(model, seen)]
     return [
         *volume.check(model, step, outcome, seen),
         *regions.check(model, step, seen),
         *replicas.check(model, seen),
+        *replicas.kept(model, seen),
     ]

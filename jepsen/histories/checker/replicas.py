@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from .. import shell
 from ..facts import Observation, Outcome, is_readable
 from ..model import Model
 from .violation import HEALTH_DELAY, PATIENCE, Violation
@@ -16,6 +17,15 @@ def check(model: Model, seen: Observation) -> Iterator[Violation]:
         if name == model.broken_replica and not is_readable(visit.tree):
             message = f"{name} cannot be read, although the source bucket works"
             yield Violation("fallback", message, f"readable {name}", PATIENCE)
+
+
+def kept(model: Model, seen: Observation) -> Iterator[Violation]:
+    """This holds whatever has become of the clusters and of the other buckets."""
+    for bucket, tree in seen.kept.items():
+        if tree != model.kept[bucket]:
+            message = f"the backup in {bucket} no longer restores the moment when it was turned on"
+            assertion = shell.shows([model.kept[bucket]], shell.kept(bucket))
+            yield Violation("kept", message, assertion, PATIENCE)
 
 
 def survival(model: Model, name: str, outcome: Outcome, seen: Observation) -> Iterator[Violation]:

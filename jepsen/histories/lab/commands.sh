@@ -377,6 +377,13 @@ has_recovery_point() {
 caught_up() { heliofs mirror wait "${!1}/vol" "$(heliofs mirror token "${!2}/vol")" --timeout 3s "${@:3}"; }
 fill_replica() { timeout -k 2 20 "$HELIOFS" mirror worker "${!1}/vol" --once; }
 
+# MIRROR SOURCE BUCKET: gives the mirror a backup, and notes a moment that it has.
+keep() {
+    await 30 caught_up "$1" "$2" && heliofs backup create "${!1}/vol" --retention 1d &&
+        await 60 fills_backup "$1" 0 && now >"kept-$3" && await 60 fills_backup "$1" "$(<"kept-$3")"
+}
+fills_backup() { fill_replica "$1" && has_recovery_point "$@"; }
+
 # SITE: from now on, the replica has a backlog.
 throttle() {
     heliofs mirror bucket "${!1}/vol" --copy-limit 1K && heliofs admin create token "${!1}/vol" --read-only >reader && mv reader "$1/"

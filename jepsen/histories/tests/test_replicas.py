@@ -15,6 +15,14 @@ class Replicas(unittest.TestCase):
         for tree, rules in ((OLD, []), ({"f1": UNREADABLE}, ["survival"]), (None, ["survival"])):
             self.assertEqual(replicated().broken("disaster b", b=writes(tree)), rules)
 
+    def test_the_backup_of_a_mirror_keeps_its_moment(self):
+        for tree, rules in ((OLD, []), ({}, ["kept"]), ({"f1": UNREADABLE}, ["kept"]), (None, ["kept"])):
+            mirror = Visit(OLD, bucket="bucket4")
+            history = History().good("mirror b replica", a=writes(OLD), b=mirror)
+            history.good("keep b", a=writes(OLD), b=mirror, kept={"bucket4": OLD})
+            broken = history.broken("remove f1", a=writes({}), b=Visit({}), kept={"bucket4": tree})
+            self.assertEqual(broken, rules)
+
     def test_a_broken_replica_is_unhealthy_and_still_readable(self):
         for visit, rules in (
             (Visit(OLD, complete=False), []),

@@ -214,6 +214,13 @@ impl Leader {
         let cluster = self.records().cluster_id().ok_or_else(unformed)?;
         // Once the volume is written here, what others wrote here is to be seen, whatever its source's bucket alone has.
         let is_pinned = hello.complete && mirror.is_some() && record.second.is_some();
+        if is_pinned && self.records().copies_on_demand(volume.id) {
+            return Err(Status::invalid_argument(format!(
+                "--mirror-read complete needs every object in the replica bucket, but `{}` copies \
+                 on demand: omit the option, or run `heliofs mirror bucket --copy all`",
+                hello.volume
+            )));
+        }
         let confined = rights.directory.map(|directory| {
             let (records, damage) = (Arc::clone(self.hub.records()), self.damage.clone());
             let pins = is_pinned.then(|| Arc::clone(&volume));

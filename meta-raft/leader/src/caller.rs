@@ -118,6 +118,7 @@ fn refuse_with(body: &Body, is_admin: bool, is_read_only: bool) -> Option<FsErro
             let limits = matches!(&command.op, Some(Op::QuotaSet(_) | Op::QuotaRemove(_)));
             (limits && !is_admin).then_some(FsError::NotPermitted)
         }
+        Body::TakeCopies(ask) if ask.demand.is_some() => None,
         // Both report what was done in a bucket.
         Body::TakeDeletions(_) | Body::TakeCopies(_) => is_read_only.then_some(FsError::ReadOnly),
         Body::Maintain(ask) => match &ask.ask {

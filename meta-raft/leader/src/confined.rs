@@ -510,6 +510,8 @@ fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
             }
             return Ok(Numbers::Of(inos.iter_mut().collect()));
         }
+        // A mount can read every object of the bucket anyway.
+        Body::TakeCopies(ask) if ask.demand.is_some() => return Ok(Numbers::Held(None)),
         Body::TakeDeletions(_) | Body::TakeCopies(_) | Body::Maintain(_) => {
             return Err(FsError::NotPermitted);
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::ids::NodeId;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;

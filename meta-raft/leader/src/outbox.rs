@@ -11,8 +11,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
-use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::ids::Position;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};

@@ -20,6 +20,11 @@ pub trait Records: Send + Sync + 'static {
     /// One volume.
     fn volume(&self, volume: VolumeId) -> Option<v1::Volume>;
 
+    /// Whether the volume's replica bucket gets only the objects that its region asks for.
+    fn copies_on_demand(&self, _volume: VolumeId) -> bool {
+        false
+    }
+
     /// The index of the last log entry that took back a demotion or a handover of the volume.
     fn taken_back(&self, _volume: VolumeId) -> Result<Option<u64>, Corruption> {
         Ok(None)

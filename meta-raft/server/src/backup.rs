@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use heliofs_proto::ids::{Epoch, Position, VolumeId};
+use heliofs_proto::v1::mirror_backup_change::Change as MirrorChange;
 use heliofs_proto::v1::{self, FsError, local_command::Op, log_item::Item, retain::Change};
 use meta_core::{Corruption, query};
+use meta_leader::clock::now;
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
@@ -53,6 +55,16 @@ pub(crate) async fn retain(
         Proposed::Reply(reply) => Err(RetainError::Rejected(reply.error())),
         Proposed::Local(_) => Err(RetainError::Rejected(FsError::Invalid)),
     }
+}
+
+/// The command for a change of a mirror's backup. `set` is the `began` of the set that it is for.
+pub(crate) fn mirror_put(volume: VolumeId, set: i64, change: MirrorChange) -> Op {
+    let change = Some(change);
+    Op::BackupPut(v1::BackupPut {
+        volume: volume.0,
+        mirror: Some(v1::MirrorBackupChange { set, change }),
+        ..v1::BackupPut::default()
+    })
 }
 
 /// Whether `new` may replace the recorded verification. Only another replay supersedes damage that a
@@ -178,6 +190,31 @@ impl Source {
         retain(&self.node.proposer, volume, change).await.map(drop)
     }
 
+    /// Changes a mirror's backup. It has no effect unless the set is still as the change expects.
+    #[doc(hidden)]
+    pub async fn change_set(
+        &self,
+        volume: VolumeId,
+        set: i64,
+        change: MirrorChange,
+    ) -> Result<(), ProposeError> {
+        let put = mirror_put(volume, set, change);
+        self.node.proposer.propose_local(put).await.map(drop)
+    }
+
+    /// This cluster has everything that was committed before this time.
+    #[doc(hidden)]
+    pub fn current_until(&self, volume: VolumeId) -> i64 {
+        let (state, now) = (&self.node.state, now());
+        if state.open_set(volume).is_none() {
+            return now;
+        }
+        let lag = self.node.mirrors.status(volume).and_then(|it| it.lag());
+        let heard = lag.and_then(|it| i64::try_from(it.as_nanos()).ok());
+        let applied = state.head(volume).map_or(0, |(_, time)| time.0.min(now));
+        heard.map_or(applied, |lag| applied.max(now - lag))
+    }
+
     /// Records the result of a verification, so that later leaders know it too. Damage that a
     /// stronger verification has found stays recorded instead.
     pub async fn verified(
@@ -217,10 +254,11 @@ impl Source {
     }
 
     /// Whether the bucket has every object that the volume referred to up to `position`. With proxy
-    /// writeback, a commit precedes its upload.
+    /// writeback, a commit precedes its upload, and at a mirror it precedes its copy.
     pub fn is_in_bucket(&self, volume: VolumeId, position: Position) -> bool {
-        let dirty = self.node.state.dirty_since(volume);
-        dirty.is_none_or(|since| since > position)
+        let unstored = self.node.state.unstored_since(volume);
+        // The cursor reports an unreadable index.
+        unstored.is_ok_and(|since| since.is_none_or(|since| since > position))
     }
 
     /// The host and mount point of a session, if it is known.

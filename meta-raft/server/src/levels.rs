@@ -28,10 +28,14 @@ pub(crate) const DEPLOYMENTS_AND_WRITEBACK: u32 = 6;
 /// their source. Earlier nodes would drop these fields or grant more than they allow.
 pub(crate) const PRODUCTION_SAFETY: u32 = 7;
 
+/// Replicas on demand, and the backups of mirrors. Earlier nodes would copy everything, and delete
+/// what such a backup retains.
+pub(crate) const REPLICA_USES: u32 = heliofs_proto::limits::REPLICA_USES_LEVEL;
+
 /// The highest level that this process applies: whoever pretends to be of an earlier release is of one that knew none.
 pub(crate) fn known() -> u32 {
     match core_level_known() == CORE_LEVEL_MAX {
-        true => PRODUCTION_SAFETY,
+        true => REPLICA_USES,
         false => 0,
     }
 }
@@ -49,6 +53,9 @@ pub(crate) fn of(item: &Item) -> u32 {
             }
             Op::MirrorLoadBegin(_) | Op::MirrorLoad(_) | Op::MirrorLoadEnd(_) => LOADS_BESIDE,
             Op::MirrorRejoin(_) => REJOINS,
+            Op::SecondBucket(set) if set.on_demand() || set.inherited.is_some() => REPLICA_USES,
+            Op::CopyReport(report) if !report.wanted.is_empty() => REPLICA_USES,
+            Op::BackupPut(put) if put.mirror.is_some() => REPLICA_USES,
             Op::RegionsPut(_) | Op::MirrorSwitch(_) | Op::BackupPut(_) => PRODUCTION_SAFETY,
             Op::VolumeSuccessor(_) | Op::VolumeIdFloor(_) => PRODUCTION_SAFETY,
             Op::ObjectPut(put) => put.object.as_ref().map_or(TOKENS, of_object),

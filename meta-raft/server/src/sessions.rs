@@ -6,6 +6,7 @@
 pub mod attach;
 pub mod copies;
 pub mod deletions;
+mod demand;
 pub mod maintain;
 mod refusals;
 
@@ -194,6 +195,10 @@ impl Records for State {
 
     fn cluster_id(&self) -> Option<ClusterId> {
         Self::cluster_id(self)
+    }
+
+    fn copies_on_demand(&self, volume: VolumeId) -> bool {
+        self.is_on_demand(volume)
     }
 
     fn volumes(&self) -> Vec<v1::Volume> {

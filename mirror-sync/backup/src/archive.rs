@@ -17,6 +17,7 @@ use prost::Message;
 use crate::codec::{decode_file, encode_file};
 use crate::error::{Error, Result};
 use crate::index::{DIRECTORY, Index, Name};
+use crate::sets;
 
 /// Requests in flight for one batch of files.
 pub(crate) const PARALLEL: usize = 8;
@@ -25,6 +26,8 @@ pub(crate) const PARALLEL: usize = 8;
 #[derive(Clone, Debug)]
 pub struct Archive {
     bucket: Arc<Bucket>,
+    /// The set of a mirror's backup that the files belong to, by when it began.
+    set: Option<i64>,
 }
 
 impl Archive {
@@ -54,7 +57,30 @@ impl Archive {
         let bucket = Bucket::open_shard(storage, 0, prefix, &Self::options())?;
         Ok(Self {
             bucket: Arc::new(bucket),
+            set: None,
         })
+    }
+
+    /// One set of the mirror's backup in the same bucket, or the ordinary backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_set(&self, set: Option<i64>) -> Self {
+        let bucket = Arc::clone(&self.bucket);
+        Self { bucket, set }
+    }
+
+    /// See [`Archive::of_set`].
+    #[doc(hidden)]
+    pub fn set(&self) -> Option<i64> {
+        self.set
+    }
+
+    /// Below a volume's prefix, only the names of data objects begin without a dot.
+    fn key(&self, name: Name) -> String {
+        match self.set {
+            Some(set) => format!("{}{name}", sets::prefix(set)),
+            None => format!("{DIRECTORY}/.{name}"),
+        }
     }
 
     /// The bucket, for its markers.
@@ -64,18 +90,31 @@ impl Archive {
 
     /// The error for a place without a backup.
     pub(crate) fn absent(&self) -> Error {
-        Error::Absent(self.bucket.key(DIRECTORY))
+        Error::Absent(
+            self.bucket
+                .key(self.set.map_or(DIRECTORY, |_| sets::DIRECTORY)),
+        )
     }
 
     /// Lists the files.
     pub async fn list(&self) -> Result<Index> {
-        Ok(floor::list(&self.bucket).await?)
+        let Some(prefix) = self.set.map(sets::prefix) else {
+            return Ok(floor::list(&self.bucket).await?);
+        };
+        let listed = self.bucket.list_prefix(&prefix, "").await?.into_iter();
+        let file =
+            |(key, bytes): (String, u64)| Some((Name::parse(key.strip_prefix(&prefix)?)?, bytes));
+        Ok(Index(listed.filter_map(file).collect()))
     }
 
     /// Records that no file begins before `oldest`, and that none will.
     #[doc(hidden)]
     pub async fn record_floor(&self, oldest: Position) -> Result {
-        Ok(floor::record(&self.bucket, oldest).await?)
+        // A set deletes a tenth as many files, and has no floor.
+        if self.set.is_none() {
+            floor::record(&self.bucket, oldest).await?;
+        }
+        Ok(())
     }
 
     /// Reads a file of about `bytes` and verifies its checksum. Returns `None` if it does not exist.
@@ -84,7 +123,7 @@ impl Archive {
         name: Name,
         bytes: u64,
     ) -> Result<Option<M>> {
-        match self.bucket.get_about(&key(name), bytes).await {
+        match self.bucket.get_about(&self.key(name), bytes).await {
             Ok(file) => decode_file(name, &file).map(Some),
             Err(StoreError::NotFound { .. }) => Ok(None),
             Err(error) => Err(error.into()),
@@ -94,7 +133,7 @@ impl Archive {
     /// Whether the store says that the file does not exist.
     pub(crate) async fn lacks(&self, name: Name) -> bool {
         matches!(
-            self.bucket.get_range(&key(name), 0..1).await,
+            self.bucket.get_range(&self.key(name), 0..1).await,
             Err(StoreError::NotFound { .. })
         )
     }
@@ -111,7 +150,7 @@ impl Archive {
     /// Errors: `Occupied` if the bucket keeps other bytes under the name.
     #[doc(hidden)]
     pub async fn write(&self, name: Name, body: &impl Message) -> Result<u64> {
-        let (key, file) = (key(name), encode_file(name, body));
+        let (key, file) = (self.key(name), encode_file(name, body));
         let bytes = file.len() as u64;
         let denied = match self.bucket.put(&key, file.clone()).await {
             Ok(()) => return Ok(bytes),
@@ -131,7 +170,9 @@ impl Archive {
         if index.0.is_empty() {
             return Ok(());
         }
-        self.bucket.delete(floor::NAME).await?;
+        if self.set.is_none() {
+            self.bucket.delete(floor::NAME).await?;
+        }
         self.delete(&index.names().collect::<Vec<_>>()).await
     }
 
@@ -142,19 +183,14 @@ impl Archive {
         let is_root = |name: &Name| matches!(name, Name::Catalog(..) | Name::Checkpoint(_));
         let (roots, rest): (Vec<_>, Vec<_>) = names.iter().copied().partition(is_root);
         for name in roots {
-            self.bucket.delete(&key(name)).await?;
+            self.bucket.delete(&self.key(name)).await?;
         }
         let deletions = futures::stream::iter(rest)
-            .map(|name| async move { self.bucket.delete(&key(name)).await })
+            .map(|name| async move { self.bucket.delete(&self.key(name)).await })
             .buffer_unordered(PARALLEL)
             .boxed();
         Ok(deletions.try_collect().await?)
     }
-}
-
-/// Below a volume's prefix, only the names of data objects begin without a dot.
-fn key(name: Name) -> String {
-    format!("{DIRECTORY}/.{name}")
 }
 
 pub(crate) fn missing(name: Name) -> Error {

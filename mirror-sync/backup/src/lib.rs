@@ -6,6 +6,7 @@
 //! - [`upload`]: the leader's task that writes backups
 //! - [`index`]: the names of the files, and what can be restored from them; pure
 //! - `lineage`: whether a cluster has the newest history, and which history a moment belongs to
+//! - `sets`: the parts of a backup that a mirror keeps, and which of them has a moment
 //! - [`Archive`]: reads and writes the files; [`catalog`]: what a recovery needs beside the records
 //! - [`Replica`]: the records at one moment; [`replay`]: builds one; [`verify`]: checks everything
 
@@ -21,6 +22,8 @@ pub mod index;
 pub mod lineage;
 pub mod replay;
 mod replica;
+#[doc(hidden)]
+pub mod sets;
 mod timeline;
 pub mod upload;
 pub mod verify;

@@ -8,7 +8,7 @@ use crate::error::{Error, Result, show_time};
 use crate::index::Point;
 
 /// A stamp that is more than this many nanoseconds ahead of a reader's clock is wrong.
-const SKEW_MAX: i64 = 60_000_000_000;
+pub(crate) const SKEW_MAX: i64 = 60_000_000_000;
 
 /// A commit that a wrong clock has stamped counts as made when that clock was corrected.
 #[derive(Clone, Debug, Default, PartialEq)]

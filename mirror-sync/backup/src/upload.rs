@@ -3,12 +3,14 @@
 //! - `writer`: what the tasks of one backup share
 //! - `ship`: uploads the log; `checkpoint`: uploads all records; `catalog`: keeps the catalog current
 //! - `upkeep`: moves the horizon, and merges and expires files
+//! - `mirror`: what differs for the backup that a mirror keeps, and the expiry of its sets
 //! - `drill`: verifies on a schedule; `turns`: which volume verifies or takes a checkpoint next
 //! - `watch`: demotes a volume that is behind or succeeded; `revocations`: repeats forgotten ones
 
 mod catalog;
 mod checkpoint;
 mod drill;
+mod mirror;
 mod revocations;
 mod ship;
 mod turns;
@@ -108,6 +110,8 @@ struct Job {
     second: Option<StorageConfig>,
     /// The backup's bucket, if it is another one.
     separate: Option<StorageConfig>,
+    /// The set that it writes, if this is a mirror's own backup.
+    set: Option<i64>,
     duty: Duty,
 }
 
@@ -141,9 +145,16 @@ impl Job {
             }
             _ => return None,
         };
+        Some(Self {
+            separate: node.state.backup(id).store.filter(|_| duty != Duty::Watch),
+            ..Self::new(volume, epoch, duty)?
+        })
+    }
+
+    fn new(volume: v1::Volume, epoch: Epoch, duty: Duty) -> Option<Self> {
         let prefix = volume.mirror.map_or(volume.prefix, |mirror| mirror.prefix);
         Some(Self {
-            volume: id,
+            volume: VolumeId(volume.id),
             prefix: Some(prefix)
                 .filter(|it| !it.is_empty())
                 .unwrap_or(volume.name.clone()),
@@ -151,7 +162,8 @@ impl Job {
             epoch,
             own: volume.storage?,
             second: volume.second,
-            separate: node.state.backup(id).store.filter(|_| duty != Duty::Watch),
+            separate: None,
+            set: None,
             duty,
         })
     }
@@ -162,7 +174,7 @@ impl Job {
 
     /// Opens the backup's bucket, and proves that it is this volume's.
     async fn open(&self, storage: &StorageConfig) -> Result<Archive> {
-        let archive = Archive::open(storage, &self.prefix)?;
+        let archive = Archive::open(storage, &self.prefix)?.of_set(self.set);
         archive.bucket().check_owner().await?;
         Ok(archive)
     }
@@ -199,6 +211,7 @@ impl Running {
         }
         let now = tokio::time::Instant::now();
         let was_handed_over = matches!(self.job.duty, Duty::Write(_))
+            && self.job.set.is_none()
             && self.source.node().state.is_mirror(self.job.volume);
         was_handed_over && now < *self.ends.get_or_insert(now + HANDOVER_GRACE)
     }
@@ -226,14 +239,15 @@ async fn supervise(
         revoked: Arc::clone(revoked),
     };
     let mut requests = source.requests();
-    let mut running: HashMap<VolumeId, Running> = HashMap::new();
+    let _expiry = AbortOnDropHandle::new(tokio::spawn(mirror::expire_sets(term.clone())));
+    let mut running: HashMap<(VolumeId, Option<i64>), Running> = HashMap::new();
     loop {
         let volumes = source.node().state.volumes().into_iter();
-        let jobs = volumes.filter_map(|volume| Job::of(source, volume));
-        let jobs: HashMap<_, _> = jobs.map(|job| (job.volume, job)).collect();
-        running.retain(|volume, it| it.is_wanted(jobs.get(volume)));
-        for (volume, job) in jobs {
-            running.entry(volume).or_insert_with(|| Running {
+        let jobs = volumes.flat_map(|it| [mirror::job(source, &it), Job::of(source, it)]);
+        let jobs: HashMap<_, _> = jobs.flatten().map(|it| ((it.volume, it.set), it)).collect();
+        running.retain(|key, it| it.is_wanted(jobs.get(key)));
+        for (key, job) in jobs {
+            running.entry(key).or_insert_with(|| Running {
                 _task: AbortOnDropHandle::new(tokio::spawn(work(
                     term.clone(),
                     job.clone(),
@@ -250,6 +264,10 @@ async fn supervise(
 }
 
 async fn work(term: Term, job: Job, starting: Option<Arc<DropGuard>>) {
+    if job.set.is_some() {
+        drop(starting);
+        return back_up(&term, &job).await;
+    }
     if job.duty == Duty::Retire {
         drop(starting);
         return upkeep::retire(&term, &job).await;
@@ -318,6 +336,9 @@ impl Term {
     /// Proves that no later leader or cluster has written any file of `listed`.
     async fn expect_current(&self, job: &Job, archive: &Archive, listed: &Index) -> Result {
         let bucket = archive.bucket();
+        if job.set.is_some() {
+            return mirror::expect_keeper(self, job, bucket).await;
+        }
         let mut lineage = evidence::markers(bucket).await?;
         lineage.merge(evidence::of_backup(listed, bucket.uuid(), ""));
         Box::pin(watch::enforce(self, job, lineage)).await

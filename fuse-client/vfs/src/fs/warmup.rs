@@ -8,6 +8,8 @@ use blockstore::store::warmup::{Action, Tier};
 use futures::future::BoxFuture;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::inline::ENCRYPTED_SEGMENT;
+use heliofs_proto::v1::FsError;
+use meta_client::ClientError;
 
 use super::Fs;
 use crate::errno::FsResult;
@@ -63,6 +65,55 @@ pub fn apply(
                 Err(error) => failed = Some((placement, error.to_string())),
             }
         }
+    })
+}
+
+/// What the replica bucket has of a part of a file.
+#[derive(Clone, Copy, Debug)]
+pub struct Replicated {
+    /// Bytes in segments that it lacks.
+    pub missing_bytes: u64,
+    /// Whether some client copies those.
+    pub has_copier: bool,
+}
+
+/// Has the segments with `bytes` of a file copied into the replica bucket, unless `only_check` is
+/// set. It does not wait for them. The error is a message for the user.
+pub fn replicate(
+    fs: &Fs,
+    ino: u64,
+    bytes: Range<u64>,
+    only_check: bool,
+) -> BoxFuture<'_, Result<Replicated, String>> {
+    const NO_REPLICA: &str = "the mount's volume has no replica bucket; `heliofs mirror bucket` \
+                              gives a mirror one";
+    Box::pin(async move {
+        let session = fs.session();
+        if session.welcome().second.is_none() {
+            return Err(NO_REPLICA.to_owned());
+        }
+        let ranges = locate(fs, ino, bytes).await;
+        let ranges = ranges.map_err(|errno| format!("cannot get its extents: {errno}"))?;
+        let mut segments: Vec<_> = ranges.iter().map(|it| it.segment.0).collect();
+        segments.sort_unstable();
+        segments.dedup();
+        let found = session.demand(&segments, only_check).await;
+        let found = found.map_err(|error| match error {
+            ClientError::Verdict(FsError::NotSupported) => NO_REPLICA.to_owned(),
+            ClientError::Verdict(_) => "upgrade the mirror's metadata nodes first".to_owned(),
+            error => error.to_string(),
+        })?;
+        if !found.quarantined.is_empty() && !only_check {
+            return Err(
+                "it cannot be copied; `heliofs mirror status --missing` says why".to_owned(),
+            );
+        }
+        let is_missing = |it: &&FrameRange| found.lacking.binary_search(&it.segment.0).is_ok();
+        let missing = ranges.iter().filter(is_missing);
+        Ok(Replicated {
+            missing_bytes: missing.map(|it| u64::from(it.length)).sum(),
+            has_copier: found.has_copier,
+        })
     })
 }
 

@@ -78,8 +78,7 @@ pub async fn history(
     let key = found.key(options)?;
     catch_up(origin, &found, &At::Latest).await?;
     let workspace = Workspace::create(options.scratch.as_deref())?;
-    let mut parts = vec![found.current().await.map_err(failure)?];
-    parts.extend(found.former(progress).await);
+    let parts = found.parts(progress).await?;
     let mut events = Vec::new();
     for part in parts {
         let reader = part.reader(key.clone(), &workspace);

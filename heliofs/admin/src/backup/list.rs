@@ -5,7 +5,7 @@ use heliofs_sdk::Result;
 use serde::Serialize;
 
 use super::origin::Found;
-use super::{Mark, Origin, ReadOptions, Window, failure};
+use super::{Mark, Origin, ReadOptions, Window};
 use crate::progress::Progress;
 
 /// What the files of a backup cover. [`verify`](super::verify::verify) checks that they are sound.
@@ -36,9 +36,8 @@ pub async fn list(
     progress: &dyn Progress,
 ) -> Result<Listed> {
     let found = Found::locate(origin, options).await?;
-    let mut parts = vec![found.current().await.map_err(failure)?];
+    let parts = found.parts(progress).await?;
     let obsolete_files = parts[0].contents.obsolete_files();
-    parts.extend(found.former(progress).await);
     let (mut windows, mut marks, mut bytes) = (Vec::new(), Vec::new(), 0);
     for part in parts {
         let (mut covered, retention) = (part.contents.windows(), part.contents.retention());

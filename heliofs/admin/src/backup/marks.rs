@@ -6,7 +6,7 @@ use heliofs_proto::v1::{self, change_backup_request::Change};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 
-use super::state::{BackupInfo, Mark, has_problem, is_on, no_backup, wait_for};
+use super::state::{BackupInfo, Mark, has_problem, is_on, is_written, no_backup, wait_for};
 use super::time::check_mark_name;
 use crate::progress::Progress;
 use crate::volume::{guard, unstored};
@@ -33,7 +33,7 @@ pub async fn mark(target: &Target, name: Option<&str>, progress: &dyn Progress) 
             .progress
             .iter()
             .any(|it| it.recovery_point >= it.started);
-        is_current || has_problem(status) || status.mirror || !is_on(status)
+        is_current || has_problem(status) || status.mirror || !is_written(status) || !is_on(status)
     };
     let status = wait_for(target, UPLOAD_MAX, has_begun).await?;
     if !is_on(&status) {

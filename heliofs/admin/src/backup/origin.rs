@@ -9,8 +9,8 @@ use blockstore::{AgeKey, KeyOpener};
 use heliofs_backup::catalog::Contents;
 use heliofs_backup::lineage::{Holding, Lineage, evidence};
 use heliofs_backup::replay::Reader;
-use heliofs_backup::{Archive, Replica};
-use heliofs_proto::ids::Epoch;
+use heliofs_backup::{Archive, Replica, sets};
+use heliofs_proto::ids::{Epoch, Position};
 use heliofs_proto::limits::TIME_AHEAD_MAX;
 use heliofs_proto::v1::{self, BackupSecrets, StorageConfig};
 use heliofs_sdk::internal::Target;
@@ -18,8 +18,11 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Token;
 use tokio_util::sync::CancellationToken;
 
+use super::sets::{Sets, former_encryption};
 use super::settings::volume_key;
-use super::state::{BackupInfo, fetch, has_problem, is_on, no_backup, wait_for};
+use super::state::{
+    BackupInfo, fetch, has_problem, is_on, is_written, no_backup, shows_own, wait_for,
+};
 use super::time::show_local;
 use super::workspace::Workspace;
 use super::{At, failure};
@@ -27,10 +30,13 @@ use crate::cluster::tokens::hash;
 use crate::progress::Progress;
 use crate::volume::format::BucketLocation;
 use crate::volume::storage::is_pattern;
-use crate::volume::{Lazy, lookup};
+use crate::volume::{Lazy, lookup, required_key};
 
 /// How long a reader waits for the leader to upload the moment that it wants.
 const CATCH_UP: Duration = Duration::from_secs(10);
+
+/// The same at a mirror, which uploads every 10 seconds.
+const MIRROR_CATCH_UP: Duration = Duration::from_secs(20);
 
 /// Where a backup is looked for.
 #[derive(Clone)]
@@ -65,8 +71,10 @@ pub(crate) struct Found {
     /// Its buckets have the addresses and credentials with which this machine reaches them.
     pub(crate) volume: v1::Volume,
     /// The buckets that may have a part of the backup, the current one first. After a promotion,
-    /// earlier epochs are in the former source's.
+    /// earlier epochs are in the former source's. It is empty if `sets` are the current backup.
     places: Vec<StorageConfig>,
+    /// What the volume's bucket has from its time as a mirror's replica.
+    pub(super) sets: Sets,
     /// The oldest moment whose objects are retained.
     horizon: Option<v1::Moment>,
     /// What the cluster said, if it was asked.
@@ -86,7 +94,15 @@ pub(crate) struct Part {
 
 impl Part {
     pub(crate) async fn open(bucket: &StorageConfig, prefix: &str) -> heliofs_backup::Result<Self> {
-        let archive = Archive::open(bucket, prefix)?;
+        Self::open_set(bucket, prefix, None).await
+    }
+
+    pub(super) async fn open_set(
+        bucket: &StorageConfig,
+        prefix: &str,
+        set: Option<i64>,
+    ) -> heliofs_backup::Result<Self> {
+        let archive = Archive::open(bucket, prefix)?.of_set(set);
         Ok(Self {
             bucket: bucket.clone(),
             contents: archive.contents().await?,
@@ -95,8 +111,22 @@ impl Part {
         })
     }
 
+    /// Whether it is a set of a mirror's backup. That mirror has never owned the volume.
+    pub(super) fn is_set(&self) -> bool {
+        self.archive.set().is_some()
+    }
+
+    /// Whether it was written for this bucket. `sync` copies the source's backup into a replica.
+    fn is_native(&self) -> bool {
+        let own = self.contents.volume().storage.map(|it| it.uuid);
+        self.contents.catalog.separate_bucket || self.uuid.is_none() || own == self.uuid
+    }
+
     /// What its files say about the volume's lineage.
     pub(super) fn lineage(&self) -> Lineage {
+        if self.is_set() {
+            return evidence::of_set(&self.contents.index);
+        }
         let uuid = self.uuid.as_deref().unwrap_or_default();
         evidence::of_backup(&self.contents.index, uuid, &self.bucket.bucket)
     }
@@ -127,7 +157,7 @@ pub(super) fn first_bucket(location: &BucketLocation) -> Result<StorageConfig> {
 
 impl Found {
     pub(crate) async fn locate(origin: &Origin, options: &ReadOptions) -> Result<Self> {
-        match origin {
+        let mut found = match origin {
             Origin::Cluster(target) => Self::through(target).await.map_err(|error| {
                 match error.kind() {
                     ErrorKind::Unavailable => error.hint(
@@ -137,7 +167,26 @@ impl Found {
                 }
             }),
             Origin::Bucket { location, volume } => Self::in_bucket(location, volume, options).await,
+        }?;
+        found.use_former_key(options).await?;
+        Ok(found)
+    }
+
+    /// Lets a passphrase or a key of the retention period open a mirror's backup.
+    async fn use_former_key(&mut self, options: &ReadOptions) -> Result<()> {
+        let newest = self.sets.newest().await.map_err(failure)?;
+        let kept = newest.and_then(|it| it.contents.catalog.kept_encryption);
+        let (Some(kept), Some(storage)) = (kept, &mut self.volume.storage) else {
+            return Ok(());
+        };
+        // Whoever needs a key reports that it is missing.
+        if storage.encryption.as_ref() != Some(&kept)
+            && let Ok(opener) = required_key(options.key.as_ref())
+            && let Some(former) = former_encryption(storage.encryption.as_ref(), &kept, &opener)
+        {
+            storage.encryption = Some(former);
         }
+        Ok(())
     }
 
     pub(super) async fn through(target: &Target) -> Result<Self> {
@@ -168,11 +217,23 @@ impl Found {
         {
             own.reverse();
         }
+        let mut places: Vec<_> = separate
+            .into_iter()
+            .chain(own.into_iter().flatten())
+            .collect();
+        if shows_own(&status) {
+            places.clear();
+        }
+        let began = status
+            .record
+            .iter()
+            .flat_map(|it| &it.mirror)
+            .flat_map(|it| &it.sets);
+        let began = began.map(|set| set.began).collect();
+        let storage = volume.storage.clone().unwrap_or_default();
         Ok(Self {
-            places: separate
-                .into_iter()
-                .chain(own.into_iter().flatten())
-                .collect(),
+            places,
+            sets: Sets::new(&storage, lookup::prefix(&volume), began),
             volume,
             horizon: status.retention.clone().and_then(|it| it.horizon),
             status: Some(status),
@@ -186,7 +247,18 @@ impl Found {
         options: &ReadOptions,
     ) -> Result<Self> {
         let named = first_bucket(location)?;
-        let part = Part::open(&named, prefix).await.map_err(failure)?;
+        let sets = Sets::list(&named, prefix).await.map_err(failure)?;
+        let newest_set = sets.newest().await.map_err(failure)?;
+        let part = match (Part::open(&named, prefix).await, newest_set) {
+            // It has taken over at a promotion or a recovery.
+            (Ok(part), Some(set))
+                if part.is_native() && part.contents.epoch() > set.contents.epoch() =>
+            {
+                part
+            }
+            (Ok(_) | Err(heliofs_backup::Error::Absent(_)), Some(set)) => set,
+            (opened, _) => opened.map_err(failure)?,
+        };
         let token = options.token.as_ref();
         let secrets = token.and_then(|token| part.contents.secrets(&hash(token.secret())));
         let sealed = secrets.as_ref().and_then(|it| it.volume.clone());
@@ -208,7 +280,12 @@ impl Found {
         let places = [Some(named), own, volume.second.clone()];
         Ok(Self {
             volume,
-            places: places.into_iter().flatten().collect(),
+            places: places
+                .into_iter()
+                .flatten()
+                .filter(|_| !part.is_set())
+                .collect(),
+            sets,
             horizon: part.contents.retention().horizon,
             status: None,
             secrets,
@@ -223,6 +300,16 @@ impl Found {
         self.volume.storage.clone().unwrap_or_default()
     }
 
+    /// Whether the current backup is a mirror's own, which needs no other bucket.
+    pub(super) fn is_of_mirror(&self) -> bool {
+        self.places.is_empty()
+    }
+
+    /// The other bucket in which its objects may be.
+    pub(super) fn second(&self) -> Option<&StorageConfig> {
+        self.volume.second.as_ref().filter(|_| !self.is_of_mirror())
+    }
+
     /// The key that decrypts the backup of an encrypted volume.
     pub(super) fn key(&self, options: &ReadOptions) -> Result<Option<Arc<AgeKey>>> {
         let key = volume_key(&self.storage(), options.key.as_ref())?;
@@ -231,6 +318,10 @@ impl Found {
 
     /// Also reads earlier moments from the bucket in which `older` was found.
     pub(super) fn include(&mut self, mut older: Self) {
+        // The objects of a mirror's backup are in another bucket than those of its source's.
+        if self.is_of_mirror() || older.is_of_mirror() {
+            return;
+        }
         let place = older.places.swap_remove(0);
         if self.places.iter().all(|it| it.bucket != place.bucket) {
             self.places.push(place);
@@ -239,13 +330,58 @@ impl Found {
 
     /// The part that is being written.
     pub(super) async fn current(&self) -> heliofs_backup::Result<Part> {
-        Part::open(&self.places[0], self.prefix()).await
+        match self.places.first() {
+            Some(place) => Part::open(place, self.prefix()).await,
+            None => self.sets.current().await,
+        }
+    }
+
+    /// The current part, and all that have earlier moments.
+    pub(super) async fn parts(&self, progress: &dyn Progress) -> Result<Vec<Part>> {
+        let mut parts = vec![self.current().await.map_err(failure)?];
+        parts.extend(self.former(progress).await);
+        parts.extend(self.other_sets(parts[0].archive.set(), progress).await);
+        Ok(parts)
+    }
+
+    async fn other_sets(&self, except: Option<i64>, progress: &dyn Progress) -> Vec<Part> {
+        let report =
+            |error| progress.note(&format!("note: earlier moments cannot be read: {error}"));
+        let others = self.sets.others(except).await.into_iter();
+        others.filter_map(|it| it.map_err(report).ok()).collect()
+    }
+
+    /// The set that has the state at `time`, unless the ordinary backup is to be asked.
+    async fn choose_set(&self, time: i64) -> heliofs_backup::Result<Option<Part>> {
+        // A set that cannot be read may be the one that has the moment.
+        let own = self.sets.others(None).await.into_iter();
+        let mut own = own.collect::<heliofs_backup::Result<Vec<_>>>()?;
+        let ordinary = match self.places.first() {
+            Some(place) => Part::open(place, self.prefix()).await.ok(),
+            None => None,
+        };
+        let sets = own
+            .iter()
+            .filter_map(|it| Some((it.archive.set()?, &it.contents)));
+        let sets: Vec<_> = sets.collect();
+        // Without its files, nobody knows whether the ordinary backup has later commits.
+        if ordinary.is_none() && !self.is_of_mirror() {
+            let ends = sets
+                .iter()
+                .flat_map(|it| it.1.windows())
+                .map(|it| it.last.time);
+            if ends.max() < Some(time) {
+                return Ok(None);
+            }
+        }
+        let found = sets::locate(time, &sets, ordinary.as_ref().map(|it| &it.contents))?;
+        Ok(found.map(|it| own.swap_remove(it)))
     }
 
     /// The parts in the buckets that the backup was in before.
     pub(super) async fn former(&self, progress: &dyn Progress) -> Vec<Part> {
         let mut parts = Vec::new();
-        for place in &self.places[1..] {
+        for place in self.places.iter().skip(1) {
             match Part::open(place, self.prefix()).await {
                 Ok(part) => parts.push(part),
                 Err(heliofs_backup::Error::Absent(_)) => {}
@@ -293,6 +429,20 @@ impl Found {
         at: &At,
         progress: &dyn Progress,
     ) -> heliofs_backup::Result<(Part, Option<Epoch>)> {
+        if let At::Time(time) = at
+            && !self.sets.is_empty()
+        {
+            match self.choose_set(*time).await {
+                Ok(Some(part)) => return Ok((part, None)),
+                Ok(None) => {}
+                // The former source's backup may have what the mirror has missed.
+                Err(heliofs_backup::Error::NotCovered(_)) if !self.is_of_mirror() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if self.is_of_mirror() {
+            return Ok((self.current().await?, None));
+        }
         let (mut parts, absent) = match self.current().await {
             Ok(part) => (vec![part], None),
             Err(absent @ heliofs_backup::Error::Absent(_)) => (Vec::new(), Some(absent)),
@@ -399,7 +549,7 @@ pub(super) async fn catch_up(origin: &Origin, found: &Found, at: &At) -> Result<
         return Ok(());
     };
     let wanted = match at {
-        _ if status.mirror => return Ok(()),
+        _ if !is_written(status) => return Ok(()),
         At::Mark(_) => return Ok(()),
         At::Latest => status.now,
         At::Time(time) => status.now.min(*time),
@@ -410,9 +560,22 @@ pub(super) async fn catch_up(origin: &Origin, found: &Found, at: &At) -> Result<
     let awaited = if is_ahead { status.now } else { wanted };
     let is_reached = |it: &v1::BackupStatus| {
         let reached = it.progress.as_ref().map_or(0, |it| it.recovery_point);
-        (awaited..=it.now.saturating_add(TIME_AHEAD_MAX)).contains(&reached)
+        // A mirror that has lost its source has no later recovery point, and nothing more to upload.
+        let uploaded = it
+            .progress
+            .as_ref()
+            .and_then(|it| it.uploaded)
+            .map(Position::from);
+        let has_all = found.is_of_mirror() && uploaded >= found.volume.position.map(Position::from);
+        has_all && *at == At::Latest
+            || (awaited..=it.now.saturating_add(TIME_AHEAD_MAX)).contains(&reached)
     };
-    let status = wait_for(target, CATCH_UP, |it| is_reached(it) || has_problem(it)).await?;
+    let limit = if found.is_of_mirror() {
+        MIRROR_CATCH_UP
+    } else {
+        CATCH_UP
+    };
+    let status = wait_for(target, limit, |it| is_reached(it) || has_problem(it)).await?;
     let is_reached = is_reached(&status);
     let info = BackupInfo::from(status);
     let in_bucket = || async { found.current().await.ok()?.contents.windows().pop() };

@@ -95,7 +95,7 @@ impl Past {
             volume: found.volume.id,
             name: found.volume.name.clone(),
             storage: found.volume.storage.clone(),
-            second: found.volume.second.clone(),
+            second: found.second().cloned(),
             prefix: found.prefix().to_owned(),
             drill: true,
             ..v1::LoadBegin::default()

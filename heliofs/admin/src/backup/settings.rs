@@ -11,7 +11,10 @@ use heliofs_proto::v1::{self, StorageConfig, change_backup_request::Change};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 
-use super::state::{BackupInfo, State, fetch, has_problem, is_on, no_backup, wait_for};
+use super::state::{
+    BackupInfo, State, fetch, has_problem, is_on, no_backup, retention, shows_own, wait_for,
+};
+use crate::mirror::bucket::expect_replica_uses;
 use crate::volume::format::BucketLocation;
 use crate::volume::storage::{ServerSideEncryption, store_options};
 use crate::volume::{Lazy, guard, lookup, required_key};
@@ -38,12 +41,13 @@ pub struct CreateOptions {
     pub key: Option<Lazy<KeyOpener>>,
 }
 
-/// Turns the volume's backup on or changes it, and returns its state a moment later.
+/// Turns the volume's backup on or changes it, and returns its state a moment later. A mirror gets
+/// a backup of its own, in its replica bucket.
 ///
 /// # Errors
 ///
-/// Fails without an admin token, at a mirror, below feature version 14, and if another volume has
-/// the prefix in a separate bucket. That the nodes cannot reach the bucket is not an error: the
+/// Fails without an admin token, at a mirror without a full replica, below feature version 14, and
+/// if another volume has the prefix in a separate bucket. That the nodes cannot reach the bucket is not an error: the
 /// result reports it.
 pub async fn create(target: &Target, options: &CreateOptions) -> Result<BackupInfo> {
     create_with_sse(target, options, None).await
@@ -66,9 +70,22 @@ pub async fn create_with_sse(
     }
     guard::admin(&target.cluster).await?;
     let volume = lookup::find(&target.cluster, &target.volume).await?;
-    lookup::not_a_mirror(&volume)?;
     let before = fetch(target, false).await?;
-    let retention = before.retention.clone().unwrap_or_default();
+    let mut retention = before.retention.clone().unwrap_or_default();
+    if volume.mirror.is_some() {
+        expect_replica(target, &volume, options).await?;
+        let own = before.record.as_ref().and_then(|it| it.mirror.as_ref());
+        retention = own.map(v1::MirrorBackup::retention).unwrap_or_default();
+        if own.is_some_and(|it| it.is_inherited) {
+            // A catalog does not have the public key.
+            let key = volume_key(
+                &volume.storage.clone().unwrap_or_default(),
+                options.key.as_ref(),
+            )?;
+            retention.backup.get_or_insert_default().recipient =
+                defaults(DAY, key.as_ref()).recipient;
+        }
+    }
     if retention.removing && options.bucket.is_some() {
         return Err(
             Error::new("the files of the previous backup are still being deleted")
@@ -115,6 +132,33 @@ pub async fn create_with_sse(
         let error = error.context("record the backup's new bucket in the volume's");
         error.hint("the backup has moved; repeat the command, so that a recovery finds it")
     })
+}
+
+/// Fails unless the mirror `volume` can keep a backup with these options.
+async fn expect_replica(
+    target: &Target,
+    volume: &v1::Volume,
+    options: &CreateOptions,
+) -> Result<()> {
+    guard::not_a_drill(volume)?;
+    if volume.mirror.iter().any(v1::MirrorOf::was_handed_over) {
+        return lookup::not_a_mirror(volume);
+    }
+    if options.bucket.is_some() {
+        return Err(
+            Error::usage("a mirror keeps its backup in its replica bucket").hint("omit --bucket"),
+        );
+    }
+    if volume.second.is_none() {
+        return Err(Error::new(format!(
+            "the mirror {} has no replica bucket for a backup",
+            volume.name
+        ))
+        .hint(
+            "give it one with `heliofs mirror bucket --bucket`, or create the backup at the source",
+        ));
+    }
+    expect_replica_uses(&target.cluster, "backups at a mirror").await
 }
 
 fn needs_separate_bucket() -> Error {
@@ -206,10 +250,11 @@ async fn claim(volume: &v1::Volume, store: StorageConfig, sets_sse: bool) -> Res
 ///
 /// # Errors
 ///
-/// Fails without an admin token, at a mirror, and if the volume has no backup.
+/// Fails without an admin token, and if the volume has no backup in this cluster.
 pub async fn remove(target: &Target) -> Result<BackupInfo> {
     let before = fetch(target, true).await?;
     let store = before.record.clone().and_then(|record| record.store);
+    let store = store.filter(|_| !shows_own(&before));
     if !is_on(&before) && BackupInfo::from(before.clone()).state != State::Removing {
         return Err(no_backup(target));
     }
@@ -218,7 +263,7 @@ pub async fn remove(target: &Target) -> Result<BackupInfo> {
     let writer = before.progress.map(|it| it.started);
     let has_ended = |status: &v1::BackupStatus| {
         let is_new = status.progress.as_ref().map(|it| it.started) != writer;
-        !status.retention.as_ref().is_some_and(|it| it.removing) || is_new && has_problem(status)
+        !retention(status).removing || is_new && has_problem(status)
     };
     let after = BackupInfo::from(wait_for(target, REMOVAL, has_ended).await?);
     if let Some(store) = store {
@@ -241,7 +286,7 @@ pub async fn remove(target: &Target) -> Result<BackupInfo> {
     Ok(after)
 }
 
-/// For `destroy`: the backup of a volume that this cluster writes.
+/// For `destroy`: the backup that this cluster keeps of a volume.
 pub(crate) async fn written_here(target: &Target) -> Result<Option<BackupInfo>> {
     let found = target.cluster.backups(Some(&target.volume), false).await?;
     let found = found.and_then(|mut all| all.pop()).map(BackupInfo::from);

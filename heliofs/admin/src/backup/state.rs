@@ -30,6 +30,8 @@ pub enum State {
     Removing,
     /// The volume is a mirror here, and its source writes the backup.
     Mirror,
+    /// The backup of a former mirror is no longer written, and can be read until it expires.
+    Expiring,
 }
 
 /// A period in which every moment can be restored. Times are nanoseconds since 1970.
@@ -107,6 +109,8 @@ pub struct BackupInfo {
     pub bucket: String,
     /// Whether that is not the volume's own bucket.
     pub separate_bucket: bool,
+    /// Whether it is the backup that a mirror keeps, or has kept, in its replica bucket.
+    pub is_of_mirror: bool,
     /// How far back the volume can be restored.
     pub retention_seconds: u64,
     /// How often the leader verifies the backup. 0 means never.
@@ -131,7 +135,8 @@ pub struct BackupInfo {
 
 impl From<v1::BackupStatus> for BackupInfo {
     fn from(status: v1::BackupStatus) -> Self {
-        let retention = status.retention.unwrap_or_default();
+        let (retention, is_of_mirror) = (retention(&status), shows_own(&status));
+        let (is_at_source, is_written) = (status.mirror && !is_of_mirror, is_written(&status));
         let (record, progress) = (
             status.record.unwrap_or_default(),
             status.progress.unwrap_or_default(),
@@ -139,15 +144,18 @@ impl From<v1::BackupStatus> for BackupInfo {
         let problem = Some(progress.problem).filter(|it| !it.is_empty());
         let recovery_point = Some(progress.recovery_point).filter(|it| *it != 0);
         let state = match &retention.backup {
-            None if retention.removing && !status.mirror => State::Removing,
+            None if retention.removing && !is_at_source => State::Removing,
             None => State::Off,
-            Some(_) if status.mirror => State::Mirror,
+            Some(_) if is_at_source => State::Mirror,
+            Some(_) if !is_written => State::Expiring,
             Some(_) if problem.is_some() => State::Failing,
             Some(_) if recovery_point.is_none() => State::Starting,
             Some(_) => State::Running,
         };
         let settings = retention.backup.unwrap_or_default();
-        let store = record.store.filter(|_| state != State::Off);
+        let store = record
+            .store
+            .filter(|_| state != State::Off && !is_of_mirror);
         let verification = record.verification.filter(|_| state != State::Off);
         Self {
             volume: status.volume,
@@ -155,6 +163,7 @@ impl From<v1::BackupStatus> for BackupInfo {
             problem,
             is_full: progress.is_full,
             separate_bucket: store.is_some(),
+            is_of_mirror,
             bucket: store.map_or(status.own_bucket, |store| store.bucket),
             retention_seconds: settings.retention_seconds,
             verify_seconds: settings.verify_seconds,
@@ -265,8 +274,36 @@ pub(super) fn has_problem(status: &v1::BackupStatus) -> bool {
     (status.progress.as_ref()).is_some_and(|progress| !progress.problem.is_empty())
 }
 
+fn own(status: &v1::BackupStatus) -> Option<&v1::MirrorBackup> {
+    let own = status.record.as_ref()?.mirror.as_ref();
+    own.filter(|it| !it.sets.is_empty())
+}
+
+/// Whether commands mean the backup that the volume has, or has had, as a mirror. After a
+/// promotion, an ordinary backup takes over.
+pub(super) fn shows_own(status: &v1::BackupStatus) -> bool {
+    let has_ordinary = (status.retention.iter()).any(|it| it.backup.is_some() || it.removing);
+    own(status).is_some() && (status.mirror || !has_ordinary)
+}
+
+/// The settings and the state of the backup that commands mean.
+pub(super) fn retention(status: &v1::BackupStatus) -> v1::Retention {
+    match own(status).filter(|_| shows_own(status)) {
+        Some(own) => own.retention(),
+        None => status.retention.clone().unwrap_or_default(),
+    }
+}
+
+/// Whether this cluster uploads to that backup, if it is on.
+pub(super) fn is_written(status: &v1::BackupStatus) -> bool {
+    match own(status).filter(|_| shows_own(status)) {
+        Some(own) => own.open_set().is_some(),
+        None => !status.mirror,
+    }
+}
+
 pub(super) fn is_on(status: &v1::BackupStatus) -> bool {
-    (status.retention.as_ref()).is_some_and(|retention| retention.backup.is_some())
+    retention(status).backup.is_some()
 }
 
 pub(super) fn no_backup(target: &Target) -> Error {

@@ -1,6 +1,7 @@
 //! A restore drill that writes nothing to any bucket.
 
 use blockstore::Bucket;
+use heliofs_backup::verify::verify as verify_files;
 use heliofs_backup::{Archive, Error as Failed};
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, change_backup_request::Change};
@@ -9,6 +10,7 @@ use meta_client::ClusterError;
 use serde::Serialize;
 
 use super::origin::Found;
+use super::state::shows_own;
 use super::workspace::Workspace;
 use super::{Origin, ReadOptions, Window, failure};
 use crate::progress::Progress;
@@ -49,7 +51,7 @@ pub async fn verify(
     let own = found.storage();
     let mut buckets = vec![open(&own)?];
     buckets[0].check_owner().await?;
-    if let Some(second) = &found.volume.second {
+    if let Some(second) = found.second() {
         let reached = async {
             let bucket = open(second)?;
             bucket.check_owner().await.map(|()| bucket)
@@ -65,8 +67,21 @@ pub async fn verify(
     let status = found.status.as_ref();
     let uploaded = status.and_then(|it| it.progress.as_ref()?.uploaded);
     let verified = async {
-        let reader = found.current().await?.reader(key, &workspace);
-        heliofs_backup::verify::verify(&reader, &buckets, uploaded.map(Position::from)).await
+        let current = found.current().await?;
+        let others = found.sets.others(current.archive.set()).await;
+        let reader = current.reader(key.clone(), &workspace);
+        let mut all = verify_files(&reader, &buckets, uploaded.map(Position::from)).await?;
+        for set in others.into_iter().rev() {
+            let more =
+                verify_files(&set?.reader(key.clone(), &workspace), &buckets[..1], None).await?;
+            all.windows.splice(0..0, more.windows);
+            (all.files, all.bytes) = (all.files + more.files, all.bytes + more.bytes);
+            all.objects = all
+                .objects
+                .zip(more.objects)
+                .map(|(one, other)| one + other);
+        }
+        Ok(all)
     };
     let verified = verified.await;
     let error = match &verified {
@@ -76,7 +91,7 @@ pub async fn verify(
         Err(_) => None,
     };
     if let (Origin::Cluster(target), Some(error)) = (origin, error)
-        && status.is_some_and(|status| !status.mirror)
+        && status.is_some_and(|status| !status.mirror || shows_own(status))
     {
         let result = Change::Verified(v1::BackupVerification {
             error,

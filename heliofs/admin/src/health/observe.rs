@@ -441,7 +441,12 @@ async fn refresh_extras(
     with_quotas: bool,
 ) {
     let is_due = |it: &&mut Volume| {
-        it.mirror_of.is_none() && it.extras.at.is_none_or(|at| at.elapsed() > EXTRAS_EVERY)
+        let copies = it.replication.as_ref().and_then(|it| it.copies.as_ref());
+        let has_own_backup = copies.is_some_and(|it| it.backup_from.is_some());
+        (it.mirror_of.is_none()
+            || has_own_backup
+            || matches!(it.extras.backup, BackupState::Some(_)))
+            && it.extras.at.is_none_or(|at| at.elapsed() > EXTRAS_EVERY)
     };
     let due = all.iter_mut().filter(is_due).enumerate();
     let due: BTreeMap<_, _> = due.map(|(place, it)| ((it.extras.at, place), it)).collect();

@@ -100,6 +100,9 @@ pub fn find<X>(all: &Deployment<X>) -> Vec<Problem> {
                     list.subject = Subject::Mirror;
                     mirrors::replication(&mut list, &mirror, status);
                     mirrors::comparison(&mut list, &mirror, status, now);
+                    if matches!(volume.extras.backup, BackupState::Some(_)) {
+                        backup(&mut list, region, volume);
+                    }
                 }
                 mirrors::copies(&mut list, region, volume, status);
             }
@@ -440,7 +443,7 @@ fn backup(list: &mut List, region: &Region, volume: &Volume) {
         BackupState::None => {
             let title = format!("{name} in {} has no backup", region.name);
             list.add(Level::Notice, "no-backup", title)
-                .detail("A backup can restore an earlier moment. A mirror cannot, because it repeats every mistake.")
+                .detail("A backup can restore an earlier moment. A mirror without one repeats every mistake.")
                 .run("Create one", format!("backup create {meta}"));
             return;
         }

@@ -4,13 +4,16 @@ mod claim;
 
 use blockstore::Bucket;
 use blockstore::object::backend::layout::{Layout, PLACEHOLDER};
+use heliofs_proto::limits::REPLICA_USES_LEVEL;
 use heliofs_proto::lineage;
 use heliofs_proto::v1::{BucketCredentials, SetBucketRequest, StorageConfig};
 use heliofs_sdk::internal::{Target, While};
 use heliofs_sdk::{Error, Result};
+use meta_client::Cluster;
 use serde::Serialize;
 
 use self::claim::Claim;
+use crate::backup::sets;
 use crate::volume::lookup::prefix;
 use crate::volume::storage::{StorageKind, WriteSettings, store_options};
 use crate::volume::{LazyCredentials, guard};
@@ -47,6 +50,17 @@ pub struct Replica {
     pub region: String,
 }
 
+/// Which objects a replica bucket gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum CopyMode {
+    /// Every object.
+    All,
+    /// Only those that its region reads or warms up.
+    OnDemand,
+}
+
 /// The result of [`configure`].
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
@@ -57,6 +71,10 @@ pub struct Configured {
     pub bucket: Option<String>,
     /// The new limit in bytes per second, if one was given.
     pub copy_limit: Option<u64>,
+    /// The new mode, if one was given.
+    pub copy: Option<CopyMode>,
+    /// Whether the bucket has the backup of a former mirror, which this one now retains.
+    pub has_inherited_backup: bool,
 }
 
 /// Sets the replica bucket of the mirror `target`, or changes how it is filled. A bucket that does
@@ -68,9 +86,24 @@ pub struct Configured {
 /// is rejected if it is the source bucket or another region's, if it fails the probe, or if it holds
 /// another volume and [`Options::force`] is not set.
 pub async fn configure(target: &Target, options: &Options) -> Result<Configured> {
-    if options.bucket.is_none() && options.copy_limit.is_none() && !options.retry {
+    configure_with_mode(target, options, None).await
+}
+
+/// As [`configure`], and sets which objects are copied. `None` keeps the mode.
+///
+/// # Errors
+///
+/// Those of [`configure`]. A mode needs a replica bucket. A mirror cannot copy on demand while it
+/// has a backup, a mirror of its own, or a client that reads only complete positions.
+pub async fn configure_with_mode(
+    target: &Target,
+    options: &Options,
+    mode: Option<CopyMode>,
+) -> Result<Configured> {
+    if options.bucket.is_none() && options.copy_limit.is_none() && !options.retry && mode.is_none()
+    {
         return Err(Error::usage("nothing to change").hint(
-            "--bucket sets the replica bucket; --copy-limit and --retry change how it is filled",
+            "--bucket sets the replica bucket; --copy, --copy-limit and --retry change how it is filled",
         ));
     }
     let authority = guard::admin(&target.cluster).await?;
@@ -86,7 +119,16 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
             return Err(Error::no_mirror(&target.volume));
         }
     };
-    let mut emptied = false;
+    if mode.is_some() && volume.second.is_none() && options.bucket.is_none() {
+        return Err(
+            Error::new(format!("{} has no replica bucket", target.volume))
+                .hint("--bucket gives it one"),
+        );
+    }
+    if mode == Some(CopyMode::OnDemand) {
+        expect_replica_uses(&target.cluster, "replicas on demand").await?;
+    }
+    let (mut emptied, mut inherited) = (false, None);
     let own = match &options.bucket {
         None => None,
         Some(replica) => {
@@ -158,6 +200,9 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
             emptied = claimed.is_new && known.is_some_and(|known| known.uuid == claimed.uuid);
             let uuid = claimed.uuid;
             let own = StorageConfig { uuid, ..own };
+            if known.is_none_or(|known| known.uuid != own.uuid) {
+                inherited = sets::inheritance(&own, &prefix).await?;
+            }
             Some(match known {
                 Some(known) => WriteSettings::for_update(own, known),
                 None => own,
@@ -165,7 +210,13 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
         }
     };
     let shown = own.as_ref().map(|own| own.bucket.clone());
+    let has_inherited_backup = inherited.is_some();
+    if has_inherited_backup {
+        expect_replica_uses(&target.cluster, "the backup in that bucket").await?;
+    }
     let ask = SetBucketRequest {
+        on_demand: mode.map(|it| it == CopyMode::OnDemand),
+        inherited,
         volume: target.volume.clone(),
         own,
         copy_bytes_per_second: options.copy_limit,
@@ -177,7 +228,22 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
         volume: target.volume.clone(),
         bucket: shown,
         copy_limit: options.copy_limit,
+        copy: mode,
+        has_inherited_backup,
     })
+}
+
+/// An earlier leader would ignore the request's new fields. A current one asks the other nodes.
+pub(crate) async fn expect_replica_uses(cluster: &Cluster, what: &str) -> Result<()> {
+    let answers = cluster.status_all().await;
+    let mut known = answers.iter().filter_map(|(_, it)| it.as_ref().ok());
+    if known.any(|it| it.item_level_max < REPLICA_USES_LEVEL) {
+        return Err(Error::new(format!(
+            "a node runs a release that does not support {what}"
+        ))
+        .hint("upgrade all metadata nodes of this cluster first"));
+    }
+    Ok(())
 }
 
 /// The nodes give a promoted volume no other bucket, so none may be claimed or emptied for it.

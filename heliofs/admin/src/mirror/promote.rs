@@ -406,6 +406,16 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         false => Loss::None,
     };
     let seconds = begun.elapsed().as_secs_f64();
+    // The shared bucket may be, or have been, the replica of a mirror with a backup.
+    if here.second.is_none() && (last.epoch.0 > 0 || status.upstream.is_some()) {
+        let handed = tokio::time::timeout(
+            BUCKET_WITHIN,
+            crate::backup::sets::hand_on(&target.cluster, &here),
+        );
+        let late =
+            |_| Some("cannot look for the backup of a former mirror in the bucket".to_owned());
+        warnings.extend(handed.await.unwrap_or_else(late));
+    }
     let pending = status.copies.clone().unwrap_or_default();
     let source_only = pending.pending_segments + pending.quarantined_segments;
     if let Some(copied) = status.source_complete.map(Position::from)

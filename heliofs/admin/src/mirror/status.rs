@@ -120,7 +120,9 @@ pub struct Mirror {
 pub struct ReplicaBucket {
     /// Whether the mirror is scanning its metadata for missing segments.
     pub walking: bool,
-    /// How many segments remain to be copied, without the quarantined ones.
+    /// Present if it gets only the objects that its region asks for.
+    pub on_demand: Option<OnDemand>,
+    /// How many segments it lacks, without the quarantined ones.
     pub pending_segments: u64,
     /// Their total size.
     pub pending_bytes: u64,
@@ -134,10 +136,24 @@ pub struct ReplicaBucket {
     pub copied_bytes: u64,
     /// The bytes that were read from the source bucket.
     pub pulled_bytes: u64,
+    /// The size of the segments that were copied for the mirror's backup after they were freed.
+    pub backup_bytes: u64,
     /// How many segments were found missing after they had been copied.
     pub lost_segments: u64,
     /// The periodic check of both buckets against the metadata.
     pub check: Option<BucketCheck>,
+}
+
+/// A replica bucket that gets only the objects that its region asks for.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct OnDemand {
+    /// The size of the live objects that it is known to have.
+    pub held_bytes: u64,
+    /// How many of the pending segments are to be copied.
+    pub wanted_segments: u64,
+    /// Their total size.
+    pub wanted_bytes: u64,
 }
 
 /// The state of the periodic check of both buckets.
@@ -378,6 +394,12 @@ impl ReplicaBucket {
         };
         Self {
             walking: copies.walk != 0,
+            on_demand: copies.on_demand.then_some(OnDemand {
+                held_bytes: copies.held_bytes,
+                wanted_segments: copies.wanted_segments,
+                wanted_bytes: copies.wanted_bytes,
+            }),
+            backup_bytes: copies.backup_bytes,
             pending_segments: copies.pending_segments,
             pending_bytes: copies.pending_bytes,
             quarantined_segments: copies.quarantined_segments,

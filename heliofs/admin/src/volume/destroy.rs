@@ -133,6 +133,17 @@ pub async fn plan<'a>(target: &'a Target, options: &'a DestroyOptions) -> Result
         expect_no_mirrors(target, &volume).await?;
     }
     let backup = backup::settings::written_here(target).await?;
+    if volume.mirror.is_some()
+        && backup
+            .as_ref()
+            .is_some_and(|it| it.is_of_mirror && it.state != backup::State::Removing)
+    {
+        return Err(Error::new(format!(
+            "{} has a backup in its replica bucket",
+            volume.name
+        ))
+        .hint("nothing was changed; remove it first with `heliofs backup rm`"));
+    }
     if let Some(backup) = backup
         .as_ref()
         .filter(|it| it.separate_bucket && !options.force)

@@ -1,7 +1,9 @@
-//! `heliofs warmup`: fills, checks or empties the cache of a mount or of its proxy group.
+//! `heliofs warmup`: fills, checks or empties the cache of a mount or of its proxy group, or fills
+//! a replica bucket.
 
 mod files;
 mod mount;
+mod replica;
 
 use std::io;
 use std::ops::Range;
@@ -43,17 +45,37 @@ pub(crate) struct Options {
     /// Use the cache of the mount's proxy group instead of the mount's own.
     #[arg(long)]
     proxies: bool,
+    /// Copy the files into the mirror's replica bucket instead of a cache, and wait until they are
+    /// there.
+    #[arg(long, conflicts_with_all = ["evict", "proxies"])]
+    replica: bool,
     /// Number of files, or parts of large files, to work on in parallel.
     #[arg(long, default_value_t = 16, value_name = "N")]
     threads: usize,
 }
 
+/// Where the data is to be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Cache(Tier),
+    Replica,
+}
+
 impl Options {
-    fn tier(&self) -> Tier {
-        if self.proxies {
-            Tier::Proxies
+    fn place(&self) -> Place {
+        match (self.replica, self.proxies) {
+            (true, _) => Place::Replica,
+            (false, true) => Place::Cache(Tier::Proxies),
+            (false, false) => Place::Cache(Tier::Local),
+        }
+    }
+
+    /// What is said of data that is there.
+    fn state(&self) -> &'static str {
+        if self.replica {
+            "in the replica bucket"
         } else {
-            Tier::Local
+            "cached"
         }
     }
 }
@@ -93,11 +115,11 @@ impl<'a> Piece<'a> {
         self.has_moved || is_missing && self.file.mount.is_outdated
     }
 
-    fn apply(&mut self, action: Action, tier: Tier) {
+    fn apply(&mut self, action: Action, place: Place) {
         let (file, before) = (self.file, self.warmed());
         self.state = file
             .mount
-            .apply(&file.path, self.bytes.clone(), action, tier);
+            .apply(&file.path, self.bytes.clone(), action, place);
         self.has_moved = before.zip(self.warmed()).is_some_and(|(before, now)| {
             now.missing_bytes > 0 && now.placement != before.placement
         });
@@ -110,7 +132,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     if let Some(file) = outdated {
         let place = file.mount.note.mount_point.display();
         let why = format!("the mount at {place} runs a release that cannot report what is cached");
-        if options.check || options.evict || options.proxies {
+        if options.check || options.evict || options.proxies || options.replica {
             return Err(Failure::new(why).hint("run `heliofs upgrade` on it, or mount it again"));
         }
         output::note(format_args!(
@@ -122,6 +144,8 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
         pass(pieces.iter_mut(), Action::Evict, options, json);
     } else if options.check {
         pass(pieces.iter_mut(), Action::Check, options, json);
+    } else if options.replica {
+        replica::fill(&mut pieces, options, json)?;
     } else {
         for round in 0..ROUNDS_MAX {
             let due = pieces.iter_mut().filter(|it| round == 0 || it.has_moved);
@@ -143,7 +167,7 @@ fn pass<'a, 'f: 'a>(
     pieces: impl Iterator<Item = &'a mut Piece<'f>>,
     action: Action,
     options: &Options,
-    json: bool,
+    is_quiet: bool,
 ) {
     let pieces: Vec<_> = pieces.filter(|it| it.state.is_ok()).collect();
     let label = match action {
@@ -151,14 +175,19 @@ fn pass<'a, 'f: 'a>(
         Action::Check => "check",
         Action::Evict => "evict",
     };
-    let bar = progress::bar(label, pieces.iter().map(|it| it.length()).sum(), true, json);
+    let bar = progress::bar(
+        label,
+        pieces.iter().map(|it| it.length()).sum(),
+        true,
+        is_quiet,
+    );
     let queue = Mutex::new(pieces.into_iter());
     let next = || queue.lock().next();
     std::thread::scope(|scope| {
         for _ in 0..options.threads.clamp(1, 256) {
             scope.spawn(|| {
                 while let Some(piece) = next() {
-                    piece.apply(action, options.tier());
+                    piece.apply(action, options.place());
                     bar.inc(piece.length());
                 }
             });
@@ -210,12 +239,13 @@ impl Report {
             output::line(format_args!("evicted {files} files with {bytes}"))?;
         } else {
             let cached = show_size(self.bytes.saturating_sub(self.missing_bytes));
+            let state = options.state();
             output::line(format_args!(
-                "{cached} of {bytes} in {files} files are cached"
+                "{cached} of {bytes} in {files} files are {state}"
             ))?;
             for path in self.incomplete.iter().take(SHOWN) {
                 output::line(format_args!(
-                    "{}: not completely cached",
+                    "{}: not completely {state}",
                     output::name(path)
                 ))?;
             }
@@ -235,16 +265,17 @@ impl Report {
         if options.evict || self.incomplete.is_empty() {
             return Ok(());
         }
-        let hint = match (options.check, options.tier()) {
+        let hint = match (options.check, options.place()) {
             (true, _) => "run the command without --check to fetch them",
-            (false, Tier::Local) => {
+            (false, Place::Replica) => "`heliofs mirror status` shows why they are not copied",
+            (false, Place::Cache(Tier::Local)) => {
                 "they must fit into the mount's --cache-size, and leave its --free-space-ratio of the disk free"
             }
-            (false, Tier::Proxies) => {
+            (false, Place::Cache(Tier::Proxies)) => {
                 "they must fit into the proxies' --disk-quota; their logs show other causes"
             }
         };
-        let count = self.incomplete.len();
-        Err(Failure::new(format!("{count} files are not completely cached")).hint(hint))
+        let (count, state) = (self.incomplete.len(), options.state());
+        Err(Failure::new(format!("{count} files are not completely {state}")).hint(hint))
     }
 }

@@ -68,6 +68,12 @@ pub(crate) enum Question {
         action: Action,
         tier: Tier,
     },
+    /// Have a part of a file copied into the replica bucket, or only check how much of it is.
+    Replicate {
+        inode: u64,
+        bytes: Range<u64>,
+        only_check: bool,
+    },
     /// Does the mount know [`Question::Warmup`]? Any response means yes.
     CanWarmUp,
     /// Is the file system still mounted anywhere, in any namespace?
@@ -79,6 +85,9 @@ pub(crate) enum Question {
 pub(crate) struct Warmed {
     pub(crate) missing_bytes: u64,
     pub(crate) placement: u64,
+    /// To [`Question::Replicate`]: some client copies what is missing.
+    #[serde(default)]
+    pub(crate) has_copier: bool,
 }
 
 /// A file or directory that has lost acknowledged changes, as `heliofs losses --json` shows it.
@@ -353,6 +362,20 @@ async fn answer(
             warmed = Some(applied.map(|it| Warmed {
                 missing_bytes: it.missing_bytes,
                 placement: it.placement,
+                has_copier: false,
+            }));
+            Vec::new()
+        }
+        Question::Replicate {
+            inode,
+            bytes,
+            only_check,
+        } => {
+            let asked = warmup::replicate(mounted.fs(), inode, bytes, only_check).await;
+            warmed = Some(asked.map(|it| Warmed {
+                missing_bytes: it.missing_bytes,
+                placement: 0,
+                has_copier: it.has_copier,
             }));
             Vec::new()
         }
@@ -395,7 +418,7 @@ pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
         Question::Store { within_ms, .. } => Duration::from_millis(*within_ms) + NAMED_WITHIN,
         Question::Root | Question::RootInode | Question::Losses { .. } => NAMED_WITHIN,
         Question::Upgrade(request) => Duration::from_millis(request.within_ms) + UPGRADED_WITHIN,
-        Question::Warmup { .. } | Question::CanWarmUp => WARMED_WITHIN,
+        Question::Warmup { .. } | Question::Replicate { .. } | Question::CanWarmUp => WARMED_WITHIN,
         Question::GiveUp { .. } | Question::Counts | Question::IsMounted => ANSWERED_WITHIN,
     };
     let mut stream = UnixStream::connect(note.socket())?;

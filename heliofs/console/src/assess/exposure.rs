@@ -194,7 +194,14 @@ pub(crate) fn with_mirror(mirror: &Mirror) -> Exposure {
         let sentence = "The mirror is still counting the objects that its bucket lacks.";
         exposure.note(Level::Warning, sentence);
     }
-    if copies.pending_segments > 0 {
+    if copies.on_demand {
+        let sentence = format!(
+            "The mirror copies on demand, so it is no disaster recovery. {} of file data exists only \
+             in the source bucket.",
+            text::size(copies.pending_bytes)
+        );
+        exposure.note(Level::Warning, sentence);
+    } else if copies.pending_segments > 0 {
         let sentence = format!(
             "The replica bucket lacks {} of file data in {}.",
             text::size(copies.pending_bytes),

@@ -116,7 +116,7 @@ fn link(mirrors: &[&Mirror], mirror: Card) -> Link {
     let copies = mirrors.iter().flat_map(|it| &it.volume.replication);
     let pending: u64 = copies
         .flat_map(|it| &it.copies)
-        .map(|it| it.pending_bytes)
+        .map(|it| it.backlog().1)
         .sum();
     if pending > 0 {
         details.push(format!("{} to copy", text::size(pending)));

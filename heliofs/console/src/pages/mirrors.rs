@@ -223,9 +223,9 @@ fn position(position: Option<v1::Position>) -> Cell {
 }
 
 fn complete(status: &v1::MirrorStatus) -> Cell {
-    match status.copies {
-        Some(_) => position(status.complete),
-        None => Cell::muted("–"),
+    match &status.copies {
+        Some(copies) if !copies.on_demand => position(status.complete),
+        _ => Cell::muted("–"),
     }
 }
 
@@ -245,6 +245,16 @@ fn backlog(mirror: &Mirror, status: &v1::MirrorStatus) -> Cell {
     let quarantined = copies.quarantined_segments;
     let quarantined =
         (quarantined > 0).then(|| format!("{} quarantined", text::number(quarantined)));
+    if copies.on_demand {
+        let (held, lacking) = (
+            text::size(copies.held_bytes),
+            text::size(copies.pending_bytes),
+        );
+        return Cell::new(format!("{} wanted", text::size(copies.wanted_bytes)))
+            .note("On demand, so no disaster recovery")
+            .note(format!("{held} held, {lacking} only at the source"))
+            .notes(quarantined);
+    }
     if copies.pending_segments == 0 && !copies.first_walk {
         return Cell::new("None").notes(quarantined);
     }

@@ -94,7 +94,7 @@ pub(super) fn role(all: &Deployment, region: &Region, volume: &Volume) -> Cell {
 
 fn recovery_point(volume: &Volume) -> Cell {
     match &volume.extras.backup {
-        _ if volume.mirror_of.is_some() => Cell::muted("–"),
+        BackupState::NotRead | BackupState::None if volume.mirror_of.is_some() => Cell::muted("–"),
         BackupState::NotRead | BackupState::Unknown(_) => Cell::muted("Unknown"),
         BackupState::None => Cell::muted("No backup"),
         BackupState::Some(backup) => match backup.recovery_point.map(text::age) {

@@ -11,7 +11,7 @@ use heliofs_proto::v1::{StorageConfig, Welcome};
 use heliofs_vfs::fs::Fs;
 use meta_client::Session;
 use mirror_sync::check::Checker;
-use mirror_sync::copy::{Buckets, Copier, CopyProgress, Host, report_reads};
+use mirror_sync::copy::{Buckets, Copier, CopyProgress, Host, report_demand, report_reads};
 use parking_lot::Mutex;
 use prometheus::{IntGauge, Opts, Registry};
 use tokio::sync::mpsc;
@@ -78,6 +78,22 @@ struct MountHost {
     fs: Arc<Fs>,
     store: Arc<SegmentStore>,
     metrics: CopyMetrics,
+}
+
+impl MountHost {
+    /// Also reports what its reads need from the source region, until `stop`.
+    fn start(
+        fs: Arc<Fs>,
+        store: Arc<SegmentStore>,
+        metrics: CopyMetrics,
+        stop: &CancellationToken,
+    ) -> Arc<Self> {
+        let host = Arc::new(Self { fs, store, metrics });
+        if let Some(demand) = host.store.demand() {
+            spawn_boxed(report_demand(demand, host.clone(), stop.clone()));
+        }
+        host
+    }
 }
 
 impl Host for MountHost {
@@ -185,7 +201,7 @@ pub fn start(
     metrics: CopyMetrics,
     stop: CancellationToken,
 ) {
-    let host = Arc::new(MountHost { fs, store, metrics });
+    let host = MountHost::start(fs, store, metrics, &stop);
     let copier = Copier::new(buckets, host.clone(), MOUNT_PARALLEL).beside(&host.store);
     spawn_boxed(copier.run(Some(news), stop.clone()));
     if !interval.is_zero() {
@@ -203,7 +219,7 @@ pub fn count(
     metrics: CopyMetrics,
     stop: CancellationToken,
 ) {
-    let host = Arc::new(MountHost { fs, store, metrics });
+    let host = MountHost::start(fs, store, metrics, &stop);
     spawn_boxed(report_reads(bucket, host, stop));
 }
 

@@ -764,6 +764,36 @@ impl Session {
         Ok(copies)
     }
 
+    /// Asks which of the segments the replica bucket lacks. Unless `only_check` is set, a mirror
+    /// that copies on demand then copies them.
+    ///
+    /// Errors: `Verdict(NOT_SUPPORTED)` for a volume with one bucket, and another verdict from the
+    /// nodes of an earlier release.
+    #[doc(hidden)]
+    pub async fn demand(
+        &self,
+        segments: &[u64],
+        only_check: bool,
+    ) -> Result<v1::Demanded, ClientError> {
+        let mut all = v1::Demanded::default();
+        for page in segments.chunks(heliofs_proto::limits::SEGMENTS_PER_COPY_REQUEST) {
+            let ask = v1::TakeCopies {
+                demand: Some(v1::Demand {
+                    segments: page.to_vec(),
+                    only_check,
+                }),
+                ..v1::TakeCopies::default()
+            };
+            let found = self.ask_for_copies(ask).await?.demanded;
+            let found = found.ok_or(ClientError::Verdict(v1::FsError::Invalid))?;
+            all.lacking.extend(found.lacking);
+            all.quarantined.extend(found.quarantined);
+            all.unscanned.extend(found.unscanned);
+            all.has_copier = found.has_copier;
+        }
+        Ok(all)
+    }
+
     /// Asks for the lease on the check of both buckets, or keeps it and says what was found. `bucket`: the uuid of this
     /// region's.
     ///

@@ -15,9 +15,9 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Position;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::v1::{self, FileKind, command::Op, request, response};
 use lru::LruCache;
 use prost::Message;

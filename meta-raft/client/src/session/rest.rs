@@ -10,8 +10,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::clock::BootInstant;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::v1;
 use tokio::sync::Notify;
 

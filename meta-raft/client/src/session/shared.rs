@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::ids::Epoch;
+use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::v1;
 use heliofs_proto::v1::request::Body;
 use parking_lot::Mutex;

@@ -209,7 +209,9 @@ impl VolumeState {
     ) -> bool {
         let is_granted = self.lease_unless_written(session, read, file);
         if let Some(file) = file.filter(|_| is_granted && !self.mirror) {
-            self.grants.removals.leased(file.parent, read.0, Instant::now());
+            self.grants
+                .removals
+                .leased(file.parent, read.0, Instant::now());
         }
         is_granted
     }
@@ -237,6 +239,18 @@ impl VolumeState {
     /// What streams are shown that asked for what is complete; `None`: nothing is yet.
     pub fn pin(&self) -> Option<Arc<dyn Pinned>> {
         self.pin.clone()
+    }
+
+    /// Whether such a stream is attached.
+    #[doc(hidden)]
+    pub fn has_pinned_stream(&self) -> bool {
+        self.sessions.outboxes().any(Outbox::is_pinned)
+    }
+
+    /// No position is kept complete any more.
+    #[doc(hidden)]
+    pub fn unpin(&mut self) {
+        self.pin = None;
     }
 
     /// Such streams are shown a later position from here on.

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::limits::KERNEL_SLACK;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::limits::KERNEL_SLACK;
 use meta_core::claims::{self, Kind};
 use meta_core::{Corruption, View};
 

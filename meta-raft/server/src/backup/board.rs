@@ -47,8 +47,8 @@ impl Board {
         let (epoch, mut progress) = self.progress.lock().get(&volume).cloned()?;
         let asked = now();
         let head = state.position(volume).filter(|head| head.epoch == epoch)?;
-        // The backup of an idle volume is current without writing anything.
-        if progress.uploaded.map(Position::from) == Some(head) {
+        // The backup of an idle volume is current without writing anything. A mirror may be behind.
+        if progress.uploaded.map(Position::from) == Some(head) && state.open_set(volume).is_none() {
             progress.recovery_point = asked;
         }
         Some(progress)

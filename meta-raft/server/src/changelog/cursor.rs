@@ -101,7 +101,7 @@ impl Cursor {
             self.read_log(next.index).await?;
         }
         self.hold.advance(self.next_index);
-        let dirty = self.state.dirty_since(volume);
+        let dirty = self.state.unstored_since(volume).map_err(failed)?;
         let at = |entry: &v1::ChangelogEntry| entry.position.map(Position::from);
         let waiting = &mut self.found.entries;
         let ready = waiting.partition_point(|entry| dirty.is_none() || at(entry) < dirty);

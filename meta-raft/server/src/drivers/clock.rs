@@ -42,7 +42,9 @@ fn longest_period(ctx: &Context) -> Result<Duration, Corruption> {
     for volume in ctx.state.volumes() {
         let settings = query::settings(&view, VolumeId(volume.id))?.unwrap_or_default();
         let backup = query::retention(&view, VolumeId(volume.id))?.backup;
-        let seconds = backup.map_or(0, |it| it.retention_seconds);
+        let own = ctx.state.mirror_backup(VolumeId(volume.id));
+        let periods = backup.into_iter().chain(own.and_then(|it| it.settings));
+        let seconds = periods.map(|it| it.retention_seconds).max().unwrap_or(0);
         longest = longest
             .max(Duration::from_secs(
                 seconds.max(settings.deletion_grace_seconds),

@@ -44,7 +44,7 @@ async fn step(ctx: &Context, volume: VolumeId) -> Result<Step, Corruption> {
     // A mirror without a bucket of its own waits for its source's copies.
     let shared = regions::source_complete(&ctx.state, &ctx.mirrors, volume);
     let shared = shared.filter(|it| !ctx.state.is_dual(volume) && *it < ctx.position_of(volume));
-    let own = state.is_filling().then(|| ctx.state.complete(volume));
+    let own = (state.is_filling() && !state.on_demand).then(|| ctx.state.complete(volume));
     let own = own
         .transpose()
         .map_err(|error| Corruption::Store(error.to_string()))?;

@@ -55,6 +55,10 @@ pub(super) async fn run(ctx: Context) {
             if !ctx.state.is_dual(id) {
                 continue;
             }
+            if ctx.state.is_on_demand(id) {
+                volume.soft().unpin();
+                continue;
+            }
             has_work = true;
             let complete = match ctx.state.advance_pins(id) {
                 Ok(complete) => complete,

@@ -457,6 +457,12 @@ impl Admin for AdminService {
         let found = self.ctx.state.volume(id);
         let promoted = self.ctx.state.position(id);
         let name = self.ctx.state.name(id);
+        let backup = self.ctx.state.mirror_backup(id);
+        if backup.is_some_and(|it| it.is_on() && !it.sets.is_empty()) {
+            return Err(Status::invalid_argument(format!(
+                "`{name}` has a backup in its replica bucket: run `heliofs backup rm` here first"
+            )));
+        }
         destroy.stays_away = found.is_some_and(|found| found.mirror.is_some())
             || promoted.is_some_and(|head| head.epoch.0 > 0);
         // Tokens name it by its id, which a volume that is loaded or mirrored later may bring along.

@@ -6,6 +6,7 @@ use heliofs_proto::input::{self, DURATION_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX};
 use heliofs_proto::limits::MOMENTS_MAX;
 use heliofs_proto::v1::backups_server::Backups;
 use heliofs_proto::v1::change_backup_request::Change as Asked;
+use heliofs_proto::v1::mirror_backup_change::Change as MirrorChange;
 use heliofs_proto::v1::{self, FsError, local_command::Op, retain::Change};
 use meta_core::query;
 use meta_leader::clock::now;
@@ -15,7 +16,11 @@ use super::admin::{AdminService, done};
 use super::checks::{Answer, internal};
 use super::status;
 use crate::auth::Grant;
-use crate::backup::{Board, RetainError, may_replace, retain};
+use crate::backup::{Board, RetainError, may_replace, mirror_put, retain};
+use crate::levels::REPLICA_USES;
+
+/// What a node must support, for messages.
+pub(super) const MIRROR_BACKUPS: &str = "backups at a mirror";
 
 /// The service.
 pub(super) struct BackupService {
@@ -54,15 +59,34 @@ impl Backups for BackupService {
         self.admin.ctx.check_lead()?;
         self.admin.ctx.catch_up().await?;
         let volume = self.admin.named(&ask.volume)?;
-        if volume.mirror.is_some() {
-            return Err(Status::invalid_argument(format!(
-                "volume `{}` is read-only here: manage its backup at its source",
-                volume.name
-            )));
-        }
         let change = ask.change;
         let change = change.ok_or_else(|| Status::invalid_argument("no change was specified"))?;
-        let position = self.apply(&volume, change).await?;
+        let (id, state) = (VolumeId(volume.id), &self.admin.ctx.state);
+        let own = state.mirror_backup(id);
+        let position = match change {
+            Asked::Create(create) if volume.mirror.is_some() => {
+                self.create_at_mirror(&volume, create).await?;
+                self.admin.ctx.position_of(id)
+            }
+            // A promoted volume has both kinds.
+            Asked::Remove(_) if own.is_some() => {
+                let remove = MirrorChange::Remove(true);
+                self.admin.change_mirror_backup(id, remove).await?;
+                match volume.mirror {
+                    Some(_) => self.admin.ctx.position_of(id),
+                    None => self.apply(&volume, change).await?,
+                }
+            }
+            Asked::Verified(verification) if own.is_some() => self.record(id, verification).await?,
+            _ if volume.mirror.is_some() => {
+                return Err(Status::invalid_argument(format!(
+                    "volume `{}` is read-only here: manage the source's backup and its marks at \
+                     the source",
+                    volume.name
+                )));
+            }
+            _ => self.apply(&volume, change).await?,
+        };
         self.board.request();
         Ok(Response::new(v1::ChangeBackupResponse {
             position: Some(position.into()),
@@ -83,7 +107,8 @@ impl BackupService {
             store.access_key.clear();
             store.secret_key.clear();
         }
-        let retained_bytes = match retention.oldest() {
+        let own = record.mirror.as_ref().and_then(v1::MirrorBackup::oldest);
+        let retained_bytes = match retention.oldest().or(own) {
             Some(_) => self.board.count_retained(state, id).await,
             None => Ok(0),
         };
@@ -127,18 +152,43 @@ impl BackupService {
                 Change::Mark(mark)
             }
             Asked::Unmark(name) => Change::Unmark(name),
-            Asked::Verified(mut verification) => {
-                let error = &mut verification.error;
-                error.truncate(error.floor_char_boundary(NOTE_BYTES_MAX));
-                let _turn = self.board.recording.lock().await;
-                verification.time = now();
-                if may_replace(&admin.ctx.state, id, &verification) {
-                    self.put(id, None, Some(verification)).await?;
-                }
-                return Ok(admin.ctx.position_of(id));
-            }
+            Asked::Verified(verification) => return self.record(id, verification).await,
         };
         admin.retain(id, change).await
+    }
+
+    async fn record(
+        &self,
+        volume: VolumeId,
+        mut verification: v1::BackupVerification,
+    ) -> Result<Position, Status> {
+        let error = &mut verification.error;
+        error.truncate(error.floor_char_boundary(NOTE_BYTES_MAX));
+        let _turn = self.board.recording.lock().await;
+        verification.time = now();
+        if may_replace(&self.admin.ctx.state, volume, &verification) {
+            self.put(volume, None, Some(verification)).await?;
+        }
+        Ok(self.admin.ctx.position_of(volume))
+    }
+
+    async fn create_at_mirror(
+        &self,
+        volume: &v1::Volume,
+        create: v1::BackupCreate,
+    ) -> Result<(), Status> {
+        if create.store.is_some() {
+            return Err(Status::invalid_argument(
+                "a mirror keeps its backup in its replica bucket: omit --bucket",
+            ));
+        }
+        let settings = create.settings.unwrap_or_default();
+        self.check_settings(volume, &settings)?;
+        self.admin.all_know(REPLICA_USES, MIRROR_BACKUPS).await?;
+        let create = MirrorChange::Create(settings);
+        self.admin
+            .change_mirror_backup(VolumeId(volume.id), create)
+            .await
     }
 
     fn check_settings(
@@ -176,13 +226,21 @@ impl BackupService {
             volume: volume.0,
             store,
             verification,
-            clock: None,
+            ..v1::BackupPut::default()
         };
         done(self.admin.change(volume, Op::BackupPut(put)).await?)
     }
 }
 
 impl AdminService {
+    async fn change_mirror_backup(
+        &self,
+        volume: VolumeId,
+        change: MirrorChange,
+    ) -> Result<(), Status> {
+        done(self.change(volume, mirror_put(volume, 0, change)).await?)
+    }
+
     pub(super) fn retention(&self, volume: VolumeId) -> Result<v1::Retention, Status> {
         query::retention(&self.ctx.state.view(), volume)
             .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's retention", &found))

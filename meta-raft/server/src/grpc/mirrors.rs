@@ -14,9 +14,11 @@ use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use super::admin::{AdminService, check_name, done, unexpected};
+use super::backups::MIRROR_BACKUPS;
 use super::checks::{Answer, internal, no_volume};
 use super::status;
 use crate::drivers::slots::bytes_from;
+use crate::levels::REPLICA_USES;
 use crate::proposer::LocalReply;
 use crate::regions;
 use crate::sessions::Context;
@@ -300,6 +302,13 @@ impl AdminService {
         loop {
             rung.borrow_and_update();
             self.ctx.check_history(id, wanted)?;
+            if ask.data && self.ctx.state.is_on_demand(id) {
+                return Err(Status::invalid_argument(format!(
+                    "`{}` copies on demand, so its replica bucket never becomes complete: use \
+                     `heliofs warmup --replica`, or run `heliofs mirror bucket --copy all`",
+                    ask.volume
+                )));
+            }
             let mirror = self.ctx.state.mirror(id);
             let loading = mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading);
             let applied = self.ctx.position_of(id);
@@ -523,7 +532,23 @@ impl AdminService {
         ask: v1::SetBucketRequest,
     ) -> Answer<v1::SetBucketResponse> {
         let volume = self.named_now(&ask.volume).await?;
+        if ask.on_demand() {
+            self.all_know(REPLICA_USES, "replicas on demand").await?;
+            let sessions = self.ctx.hub.volume(VolumeId(volume.id)).ok().flatten();
+            if sessions.is_some_and(|it| it.soft().has_pinned_stream()) {
+                return Err(Status::invalid_argument(format!(
+                    "`{}` cannot copy on demand, because a client with --mirror-read complete needs \
+                     every object: keep --copy all, or unmount it",
+                    ask.volume
+                )));
+            }
+        }
+        if ask.inherited.is_some() {
+            self.all_know(REPLICA_USES, MIRROR_BACKUPS).await?;
+        }
         let set = v1::SecondBucket {
+            on_demand: ask.on_demand,
+            inherited: ask.inherited,
             volume: volume.id,
             own: ask.own,
             copy_bytes_per_second: ask.copy_bytes_per_second,

@@ -39,11 +39,15 @@ pub(super) fn gather(state: &State, board: &Board) -> Vec<MetricFamily> {
         "When the last verification of a backup completed, in Unix time; 0 if none has",
     );
     let seconds = |nanos: i64| nanos as f64 / 1e9;
-    for volume in state.volumes().iter().filter(|it| it.mirror.is_none()) {
+    for volume in &state.volumes() {
         let (id, labels) = (VolumeId(volume.id), [&volume.name]);
+        let has_own = state.open_set(id).is_some();
+        if volume.mirror.is_some() && !has_own {
+            continue;
+        }
         // Whoever needs an unreadable record reports it.
         let retention = query::retention(&state.view(), id).unwrap_or_default();
-        let is_enabled = retention.backup.is_some();
+        let is_enabled = has_own || retention.backup.is_some();
         enabled.with_label_values(&labels).set(is_enabled.into());
         let Some(progress) = board.progress(state, id).filter(|_| is_enabled) else {
             continue;

@@ -80,8 +80,8 @@ fn copies(registry: &Registry, state: &State, volumes: &[v1::Volume]) {
         };
         let labels = [&volume.name];
         for (gauge, value) in [
-            (&segments, backlog.pending_segments),
-            (&bytes, backlog.pending_bytes),
+            (&segments, backlog.backlog().0),
+            (&bytes, backlog.backlog().1),
             (&quarantined, backlog.quarantined_segments),
         ] {
             gauge.with_label_values(&labels).set(value as f64);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use heliofs_proto::ids::{Position, SegmentId, VolumeId};
+use heliofs_proto::limits::SEGMENTS_PER_COPY_REQUEST as SEGMENTS_MAX;
 use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{self, FsError, local_command::Op, response};
 use meta_core::Corruption;
@@ -16,9 +17,6 @@ use super::{Context, carrying, store_error};
 use crate::regions;
 use crate::store::{State, is_needless};
 
-/// Segments leased, or reported, in one request: bounds the entry that notes them.
-const SEGMENTS_MAX: usize = 1000;
-
 /// Takes a report, then leases more.
 pub(super) async fn serve(
     ctx: &Context,
@@ -27,7 +25,11 @@ pub(super) async fn serve(
     ask: v1::TakeCopies,
 ) -> Result<v1::Response, Failed> {
     let id = volume.id;
+    if let Some(demand) = ask.demand {
+        return super::demand::serve(ctx, volume, demand).await;
+    }
     let mut reported = ask.report.unwrap_or_default();
+    reported.wanted.clear();
     let news = reported.stored.len() + reported.bad.len() + reported.lost.len();
     if !ctx.state.is_dual(id) {
         return Ok(refusal(FsError::NotSupported));
@@ -119,12 +121,13 @@ pub(super) async fn serve(
         })
     });
     let tasks: Vec<_> = tasks.collect();
-    let pending = ctx.state.copy_state(id).map_or(0, |it| it.pending_segments);
+    let pending = ctx.state.copy_state(id).map_or(0, |it| it.backlog().0);
     let waiting = pending.saturating_sub(tasks.len() as u64);
     let copies = v1::Copies {
         tasks,
         waiting,
         check,
+        demanded: None,
     };
     Ok(carrying(response::Body::Copies(copies)))
 }
@@ -156,6 +159,7 @@ async fn take_check(
     let following = status.is_some_and(|status| status.doing() == Doing::Following);
     let refused = |state: v1::CopyState| v1::CheckLease {
         leased: false,
+        on_demand: state.on_demand,
         state: state.check,
         following,
     };
@@ -192,6 +196,7 @@ async fn take_check(
     }
     Ok(v1::CheckLease {
         leased: true,
+        on_demand: state.on_demand,
         state: known().check,
         following,
     })
@@ -223,7 +228,7 @@ async fn candidates(
     mut max: usize,
 ) -> Result<Vec<(SegmentId, v1::MissingSegment)>, Failed> {
     loop {
-        let pending = ctx.state.pending(volume, max).map_err(store_error)?;
+        let pending = ctx.state.backlog(volume, max).map_err(store_error)?;
         let pending = pending.into_iter().map(|(_, segment)| segment);
         let mut found = Vec::new();
         for segment in wanted.iter().copied().map(SegmentId).chain(pending) {

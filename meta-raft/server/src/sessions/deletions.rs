@@ -119,6 +119,9 @@ pub(super) enum Shown {
 
 /// What the volume's readers are shown.
 pub(super) fn shown(ctx: &Context, volume: &VolumeSessions) -> Shown {
+    if ctx.state.is_on_demand(volume.id) {
+        return Shown::Latest;
+    }
     match volume.soft().pin() {
         Some(pin) => Shown::Pinned(pin),
         None if ctx.state.is_dual(volume.id) && ctx.state.is_mirror(volume.id) => Shown::Unknown,

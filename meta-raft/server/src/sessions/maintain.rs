@@ -73,7 +73,12 @@ pub(super) async fn serve(
                     Claim::Unknown if retention.has_abandoned(segment) => Claim::Closed,
                     claim => claim,
                 };
-                let is_retained = retention.may_need(segment, epoch);
+                // After the records and the queue, which a load replaces together with this.
+                let is_retained = retention.may_need(segment, epoch)
+                    || claim == Claim::Closed
+                        && state
+                            .mirror_backup(id)
+                            .is_some_and(|it| it.needs_unqueued());
                 Ok(match claim {
                     Claim::Live => v1::SegmentState::Live,
                     _ if waits => v1::SegmentState::Deleting,

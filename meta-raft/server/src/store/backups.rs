@@ -14,6 +14,27 @@ impl State {
         known.map(|known| known.backup.clone()).unwrap_or_default()
     }
 
+    /// The backup that the volume has, or has had, as a mirror.
+    #[doc(hidden)]
+    pub fn mirror_backup(&self, volume: VolumeId) -> Option<v1::MirrorBackup> {
+        self.lock_volume(volume)?.backup.mirror.clone()
+    }
+
+    /// The `began` of that backup's open set.
+    #[doc(hidden)]
+    pub fn open_set(&self, volume: VolumeId) -> Option<i64> {
+        let known = self.lock_volume(volume)?;
+        Some(known.backup.mirror.as_ref()?.open_set()?.began)
+    }
+
+    /// The first position that may refer to an object which the bucket of the backup lacks.
+    pub(crate) fn unstored_since(&self, volume: VolumeId) -> std::io::Result<Option<Position>> {
+        match self.open_set(volume) {
+            Some(_) => self.lacking_since(volume),
+            None => Ok(self.dirty_since(volume)),
+        }
+    }
+
     /// The position of the oldest command whose freed object is still in the deletion queue.
     pub fn oldest_deletion(&self, volume: VolumeId) -> std::io::Result<Option<Position>> {
         let oldest = self.first_deletion(volume)?;
@@ -24,7 +45,8 @@ impl State {
     /// Blocks.
     pub(crate) fn retained_bytes(&self, volume: VolumeId) -> std::io::Result<u64> {
         let retention = query::retention(&self.view(), volume).map_err(std::io::Error::other)?;
-        let Some(oldest) = retention.oldest() else {
+        let own = self.mirror_backup(volume).and_then(|it| it.oldest());
+        let Some(oldest) = retention.oldest().into_iter().chain(own).min() else {
             return Ok(0);
         };
         let (generation, mut bytes) = (self.generation(), 0);

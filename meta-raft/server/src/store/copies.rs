@@ -58,19 +58,48 @@ impl State {
 
     /// The oldest position whose segments may still be read or copied from the source's bucket.
     pub fn oldest_in_use(&self, volume: VolumeId) -> Position {
-        let (head, has_own, target) = {
-            let Some(known) = self.lock_volume(volume) else {
-                return Position::START;
-            };
-            let has_own = known.record.second.is_some();
-            (known.digest.position, has_own, known.copies.target)
+        let Some(head) = self.position(volume) else {
+            return Position::START;
         };
-        let held = match has_own {
-            true => target.map(Position::from),
+        let Some(copies) = self.copy_state(volume) else {
             // Its own mirrors read from there, too.
-            false => self.slots_horizon(volume),
+            return self.slots_horizon(volume).map_or(head, |it| head.min(it));
         };
-        held.map_or(head, |held| head.min(held))
+        let for_backup = copies.backup_from.map(|from| {
+            // An unreadable index must not release anything.
+            let lacking = self.lacking_since(volume).unwrap_or(Some(Position::START));
+            let needed = lacking.map_or(head, before).max(from.into());
+            needed.max(position(copies.overdue))
+        });
+        let held = [copies.target.map(Position::from), for_backup];
+        held.into_iter().flatten().fold(head, Position::min)
+    }
+
+    /// The first position that may refer to an object which the replica bucket lacks and can still get.
+    pub(crate) fn lacking_since(&self, volume: VolumeId) -> std::io::Result<Option<Position>> {
+        // In this order, because the walk adds to the index until it ends.
+        if self.copy_state(volume).is_some_and(|it| it.first_walk) {
+            return Ok(Some(Position::START));
+        }
+        Ok(self.pending(volume, 1)?.first().map(|(since, _)| *since))
+    }
+
+    /// Whether the replica bucket gets only the objects that its region asks for.
+    pub(crate) fn is_on_demand(&self, volume: VolumeId) -> bool {
+        self.lock_volume(volume).is_some_and(|it| it.is_on_demand())
+    }
+
+    /// As [`State::pending`], of the segments that are to be copied.
+    pub(crate) fn backlog(
+        &self,
+        volume: VolumeId,
+        max: usize,
+    ) -> std::io::Result<Vec<(Position, SegmentId)>> {
+        if self.is_on_demand(volume) {
+            self.indexed(local::all_wanted(volume), max)
+        } else {
+            self.pending(volume, max)
+        }
     }
 
     /// The oldest missing segments that are not quarantined, at most `max`, and since when they are referenced.
@@ -79,9 +108,17 @@ impl State {
         volume: VolumeId,
         max: usize,
     ) -> std::io::Result<Vec<(Position, SegmentId)>> {
+        self.indexed(local::all_pending(volume), max)
+    }
+
+    fn indexed(
+        &self,
+        index: local::KeyRange,
+        max: usize,
+    ) -> std::io::Result<Vec<(Position, SegmentId)>> {
         let generation = self.generation();
         let mut found = Vec::new();
-        for item in generation.local_range(local::all_pending(volume)).take(max) {
+        for item in generation.local_range(index).take(max) {
             let (key, _) = item.map_err(io_error)?;
             found.extend(local::decode_pending(&key));
         }

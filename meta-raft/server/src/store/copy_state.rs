@@ -35,6 +35,10 @@ pub(super) fn count(
             state.pending_segments = state.pending_segments.saturating_sub(1);
             state.pending_bytes = state.pending_bytes.saturating_sub(old.length);
             state.target_pending = state.target_pending.saturating_sub(of_target(old));
+            if old.wanted {
+                state.wanted_segments = state.wanted_segments.saturating_sub(1);
+                state.wanted_bytes = state.wanted_bytes.saturating_sub(old.length);
+            }
         }
         Some(_) => state.quarantined_segments = state.quarantined_segments.saturating_sub(1),
         None => {}
@@ -44,6 +48,10 @@ pub(super) fn count(
             state.pending_segments += 1;
             state.pending_bytes += new.length;
             state.target_pending += of_target(new);
+            if new.wanted {
+                state.wanted_segments += 1;
+                state.wanted_bytes += new.length;
+            }
         }
         Some(_) => state.quarantined_segments += 1,
         None => {}
@@ -66,7 +74,7 @@ pub(super) fn count(
 
 /// Whether the position that is pinned next becomes the target.
 pub(super) fn wants_target(state: &v1::CopyState, head: Position, time: UnixNanos) -> bool {
-    if state.first_walk || state.pending_segments == 0 {
+    if state.on_demand || state.first_walk || state.pending_segments == 0 {
         return false;
     }
     let is_old = time.0.saturating_sub(state.target_time) >= TARGET_NANOS_MAX;
@@ -78,7 +86,9 @@ pub(super) fn wants_target(state: &v1::CopyState, head: Position, time: UnixNano
 /// The head is pinned: it becomes the target if one is wanted.
 pub(super) fn name_target(state: &mut v1::CopyState, head: Position, time: UnixNanos) {
     if wants_target(state, head, time) {
-        state.target = Some(head.into());
+        if state.target.replace(head.into()).is_some() {
+            state.overdue = Some(head.into());
+        }
         state.target_pending = state.pending_segments;
         state.target_time = time.0;
     }
@@ -94,7 +104,14 @@ pub(super) fn give_up_target(state: &mut v1::CopyState) {
 pub(crate) fn is_needless(state: &v1::CopyState, missing: &v1::MissingSegment) -> bool {
     let target = state.target.map(Position::from);
     let freed = missing.freed.map(Position::from);
-    freed.is_some_and(|freed| target.is_none_or(|target| freed <= target))
+    freed.is_some_and(|freed| {
+        target.is_none_or(|target| freed <= target) && !is_backed_up(state, freed)
+    })
+}
+
+/// Whether the mirror's backup needs a segment that is freed at this position.
+pub(super) fn is_backed_up(state: &v1::CopyState, freed: Position) -> bool {
+    (state.backup_from).is_some_and(|from| Position::from(from) < freed)
 }
 
 /// Positions from `from` on and before `to` will never be complete. Gaps stay ordered and apart.

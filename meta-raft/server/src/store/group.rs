@@ -3,10 +3,12 @@
 mod backups;
 mod clock;
 mod copies;
+mod demand;
 mod dirty;
 mod former;
 mod kept;
 mod mirror;
+mod mirror_backup;
 mod objects;
 mod regions;
 mod rejoin;
@@ -221,6 +223,8 @@ struct Group<'g, 'e> {
     memory: &'g mut Memory,
     overlay: Overlay<LiveView>,
     batch: WriteBatch,
+    /// This cluster's stamp of the current item. Replayed commands have their source's.
+    item_time: UnixNanos,
     /// Which of each volume's sums are to be written.
     sums: BTreeMap<VolumeId, [bool; 256]>,
     destroyed: BTreeSet<VolumeId>,
@@ -255,6 +259,7 @@ impl State {
             seal: self.seal(),
             memory: &mut memory,
             batch: WriteBatch::default(),
+            item_time: UnixNanos(0),
             sums: BTreeMap::new(),
             destroyed: BTreeSet::new(),
             swapped: BTreeSet::new(),
@@ -330,6 +335,7 @@ impl<'e> Group<'_, 'e> {
         for item in &batch.items {
             self.expect_known(index, item.level)?;
             let time = UnixNanos(item.time);
+            self.item_time = time;
             outcomes.push(match &item.item {
                 Some(Item::Command(command)) => match self.read_only(command) {
                     Some(refusal) => refusal,
@@ -435,6 +441,8 @@ impl<'e> Group<'_, 'e> {
         // What a mirror's source stored is in the source's bucket; what is written here is in ours.
         let mirrored = known.record.mirror.is_some();
         let dual = known.record.second.is_some();
+        let ends_set =
+            applied.position.epoch != known.digest.position.epoch || command.corrects_clock();
         // A reader that begins at a promotion must see it: its epoch is not the log's to tell.
         let opens_epoch = matches!(command.op, Some(v1::command::Op::EpochBegin(_)));
         let due = known
@@ -482,10 +490,14 @@ impl<'e> Group<'_, 'e> {
             }
             if mirrored && let Some(v1::command::Op::Relocate(relocate)) = &command.op {
                 self.note_relocated(volume, relocate)?;
+                if self.is_on_demand(volume) && applied.reply.error() == FsError::None {
+                    self.want_compacted(volume, relocate)?;
+                }
             }
             self.note_kept(&command, &applied, mirrored)?;
         }
         for segment in applied.freed {
+            self.note_held_freed(volume, segment, &applied.changes)?;
             let elsewhere = match dual {
                 true => self.freed_before_copied(volume, segment, applied.position)?,
                 // A mirror's objects are in a bucket from which another region deletes.
@@ -498,6 +510,9 @@ impl<'e> Group<'_, 'e> {
             if restoration.is_some() {
                 self.stop_copying(volume, segment, applied.time)?;
             }
+        }
+        if ends_set {
+            self.next_backup_set(volume);
         }
         self.items.push(AppliedItem {
             volume,
@@ -618,6 +633,7 @@ impl<'e> Group<'_, 'e> {
     fn put_volume(&mut self, volume: VolumeId) {
         let record = self.memory.volumes[&volume].record.encode_to_vec();
         self.put_sealed(&local::volume(volume), &record);
+        self.keep_keys(volume);
         self.volumes_changed = true;
     }
 

@@ -193,7 +193,7 @@ impl State {
         let old = SnapshotView::new(&generation).uncached();
         // Below this version replay keeps nothing either, and the nodes need no bucket access.
         let settings = query::settings(&old, volume)?;
-        if settings.is_none_or(|it| !it.has(Feature::KeptInline)) {
+        if settings.is_none_or(|it| !it.has(Feature::KeptInline)) || self.is_on_demand(volume) {
             return Ok(Vec::new());
         }
         let new = SnapshotView::incoming(&generation, volume);

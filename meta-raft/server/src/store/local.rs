@@ -13,12 +13,13 @@
 //! | `X` kind, 0 (1), name | AdminObject: what an operator has made |
 //! | `V` volume | Volume: name, storage, settings as created |
 //! | `R` volume | VolumeRegions: the volume's current source and its other mirrors |
-//! | `B` volume | BackupRecord: the separate bucket of its backup, and the last verification |
+//! | `B` volume | BackupRecord: the separate bucket of its backup, the last verification, and a mirror's own backup |
 //! | `S` volume, bucket (1) | digest sum, u128 little endian |
 //! | `D` volume, freed-at (i64, sign flipped), segment | in the deletion queue since; epoch (u32) and seq (u64) of the freeing command, then the object's length (u64); old stores lack the length or both |
 //! | `d` volume, segment | freed-at: finds the record above |
 //! | `L` volume, name | MirrorSlot: what is kept for a mirror |
 //! | `C` volume, seq (u64), epoch (u32), segment | nothing: the segment is missing since that position, and may be copied |
+//! | `N` volume, seq (u64), epoch (u32), segment | nothing: the same, and the segment is wanted |
 //! | `c` volume, segment | MissingSegment: this region's bucket lacks it |
 //! | `K` volume, segment, frame (u32), offset (u64), length (u64) | extent record: inline data that was moved to this place of a missing segment |
 //! | the same, former segment | extent record: the former location of that data; from feature version 18 on |
@@ -75,6 +76,7 @@ const WAITING: u8 = b'W';
 const PLACE: u8 = b'P';
 const SLOT: u8 = b'L';
 const PENDING: u8 = b'C';
+const WANTED: u8 = b'N';
 const MISSING: u8 = b'c';
 const KEPT: u8 = b'K';
 const FORMER: u8 = b'F';
@@ -91,7 +93,7 @@ const INDEX: u8 = b'E';
 const INDEX_CURSOR: u8 = b'e';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 22] = [
+const TAGS: [u8; 23] = [
     SILENCE_DISCARDED,
     TAKEN_BACK,
     INDEX,
@@ -107,6 +109,7 @@ const TAGS: [u8; 22] = [
     PLACE,
     SLOT,
     PENDING,
+    WANTED,
     MISSING,
     KEPT,
     FORMER,
@@ -326,6 +329,18 @@ pub fn pending(volume: VolumeId, since: Position, segment: SegmentId) -> Vec<u8>
         &segment.0.to_be_bytes(),
     ];
     key(PENDING, volume, &parts)
+}
+
+/// Like [`pending`], in the index of the segments that the region has asked for.
+pub(super) fn wanted(volume: VolumeId, since: Position, segment: SegmentId) -> Vec<u8> {
+    let mut key = pending(volume, since, segment);
+    key[0] = WANTED;
+    key
+}
+
+/// All wanted segments of a volume.
+pub(super) fn all_wanted(volume: VolumeId) -> KeyRange {
+    range(WANTED, volume)
 }
 
 /// What [`pending`] made the key of.

@@ -147,7 +147,7 @@ impl State {
         let mut of = self.lock_volume(volume)?;
         let position = of.digest.position;
         of.record.second.as_ref()?;
-        if of.is_loading() || known >= Some(position) {
+        if of.is_loading() || of.is_on_demand() || known >= Some(position) {
             return None;
         }
         of.watched.insert(position, true);
@@ -226,7 +226,9 @@ impl State {
         // The load of the records, and the oldest one whose positions are of the same history; what readers were shown last.
         let (loads, shown) = {
             let known = self.lock_volume(volume);
-            let of = known.as_ref().filter(|of| of.record.second.is_some());
+            let of = known
+                .as_ref()
+                .filter(|of| of.record.second.is_some() && !of.is_on_demand());
             let loads = of.map(|of| {
                 let mirror = of.record.mirror.as_ref();
                 mirror.map_or((0, 0), |mirror| (mirror.load, mirror.history_since))

@@ -205,6 +205,10 @@ impl Known {
         mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading)
     }
 
+    pub(super) fn is_on_demand(&self) -> bool {
+        self.record.second.is_some() && self.copies.on_demand
+    }
+
     /// Whether the region's own bucket lacks anything.
     pub(super) fn lacks_any(&self) -> bool {
         let copies = &self.copies;
@@ -604,6 +608,7 @@ impl State {
         let horizon = [
             applied,
             retention.oldest(),
+            self.mirror_backup(volume).and_then(|it| it.oldest()),
             self.slots_horizon(volume),
             shown,
         ]

@@ -151,6 +151,14 @@ pub fn of_backup(index: &Index, uuid: &str, address: &str) -> Lineage {
     lineage
 }
 
+/// What a set of a mirror's backup says. It is not the place of any epoch's backup.
+pub fn of_set(index: &Index) -> Lineage {
+    Lineage {
+        newest: index.newest(),
+        ..Lineage::default()
+    }
+}
+
 /// Lists the backup in the bucket at `address`. The caller has checked its [`markers`].
 pub async fn backup(bucket: &Bucket, address: &str) -> Result<Lineage> {
     let index = floor::list(bucket).await?;

@@ -7,8 +7,8 @@ use heliofs_proto::v1::{self, BackupCatalog, BackupSecrets, TokenKind, admin_obj
 use meta_leader::clock::now;
 use meta_server::store::objects::Objects;
 
-use super::pause_or_request;
 use super::writer::{Activity, Writer};
+use super::{mirror, pause_or_request};
 use crate::catalog::{COPIES, public, seal};
 use crate::error::Result;
 use crate::index::{Name, Version};
@@ -84,7 +84,7 @@ pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
     let mut written = writer.catalog.lock().await;
     let node = writer.term.source.node();
     let volume = node.state.volume(writer.job.volume);
-    let Some(volume) = volume.filter(|volume| volume.mirror.is_none()) else {
+    let Some(volume) = volume.filter(|it| it.mirror.is_none() || writer.job.set.is_some()) else {
         // It was handed over, and its successor writes the catalog.
         return Ok(true);
     };
@@ -154,13 +154,21 @@ fn describe(writer: &Writer<'_>, volume: &v1::Volume) -> Result<(BackupCatalog, 
     let checkpoints = checkpoints.filter(|it| !expired.contains(&Name::Checkpoint(*it)));
     let node = writer.term.source.node();
     let members = node.raft.members().into_iter();
+    let mut mirrors = meta_server::regions::mirrors(&node.state, &node.mirrors, writer.job.volume);
+    // A recovery asks these whether they accept writes.
+    mirrors.extend(volume.mirror.iter().map(|it| v1::RegionAddress {
+        cluster_id: it.source_cluster,
+        url: format!("{}/{}", it.source, it.volume),
+    }));
+    let own = writer.job.set.map(|_| mirror::open(writer)).transpose()?;
     let catalog = BackupCatalog {
+        kept_encryption: own.and_then(|it| it.kept_encryption()),
         volume: Some(public(volume)),
         retention: Some(retention),
         windows: windows.iter().map(Into::into).collect(),
         checkpoints: checkpoints.map(|it| it.position.into()).collect(),
         nodes: members.map(|member| member.address).collect(),
-        mirrors: meta_server::regions::mirrors(&node.state, &node.mirrors, writer.job.volume),
+        mirrors,
         separate_bucket: writer.job.separate.is_some(),
         secrets: bytes::Bytes::new(),
     };

@@ -13,7 +13,8 @@ use meta_leader::clock::now;
 use meta_server::store::State;
 use tokio::sync::mpsc;
 
-use super::writer::Writer;
+use super::ship::DIRTY_MAX;
+use super::writer::{Activity, Writer};
 use crate::codec::encode_piece;
 use crate::error::{Error, Result};
 use crate::index::{Name, Point};
@@ -33,7 +34,7 @@ const BYTES_PER_CHANGE: u64 = 32;
 /// About what a checkpoint needs for an inode or a segment.
 const BYTES_PER_ITEM: u64 = 32;
 
-/// How often the writer looks whether the proxies have uploaded a checkpoint's objects.
+/// How often the writer looks whether a checkpoint's objects are in the bucket.
 const DIRTY_LOOK: Duration = Duration::from_millis(250);
 
 /// Whether a checkpoint is needed. `retention` is in nanoseconds.
@@ -56,7 +57,12 @@ pub(super) fn is_due(writer: &Writer<'_>, retention: i64) -> bool {
     let changed = changed.saturating_sub(writer.changed_records.load(Ordering::Relaxed));
     let has_commands = writer.commands.load(Ordering::Relaxed) > 0;
     // Files expire only up to a checkpoint, so the bucket holds at most one and a half periods.
-    let is_old = has_commands && (now() - newest.time).abs() > retention / 2;
+    let present = match writer.job.set {
+        // The stamps are by the source's clock.
+        Some(_) => index.newest().map_or(0, |it| it.time),
+        None => now(),
+    };
+    let is_old = has_commands && (present - newest.time).abs() > retention / 2;
     is_old
         || log_bytes > bytes.max(LOG_BYTES_MIN)
         || changed > (bytes / BYTES_PER_CHANGE).max(CHANGED_RECORDS_MIN)
@@ -68,7 +74,7 @@ pub(super) async fn take(writer: &Writer<'_>) -> Result {
         // An immutable bucket keeps the parts of an earlier attempt at this position. Encrypted
         // ones differ each time, and the leader cannot read them. An idle volume would never get
         // other names, so this command moves the position. It changes no existing horizon.
-        Err(Error::Occupied(_)) => {
+        Err(Error::Occupied(_)) if writer.job.set.is_none() => {
             writer.retain(Change::Begin(true)).await?;
             store(writer).await
         }
@@ -78,6 +84,10 @@ pub(super) async fn take(writer: &Writer<'_>) -> Result {
 
 async fn store(writer: &Writer<'_>) -> Result {
     let (source, volume) = (&writer.term.source, writer.job.volume);
+    if writer.job.set.is_some() {
+        // Until the first scan has ended, a freed segment may never be copied.
+        wait_for_objects(writer, writer.horizon().position).await;
+    }
     let counters = query::counters(&source.node().state.view(), volume)?;
     let items = counters.used_inodes.saturating_add(counters.segments);
     let turn = writer
@@ -107,9 +117,7 @@ async fn store(writer: &Writer<'_>) -> Result {
     let end = read.await??;
     drop(turn);
     let head = HeadRecord::decode(&keys::head(volume), &end.head)?;
-    while !source.is_in_bucket(volume, head.position) {
-        tokio::time::sleep(DIRTY_LOOK).await;
-    }
+    wait_for_objects(writer, head.position).await;
     let at = Point {
         position: head.position,
         time: head.time.0,
@@ -124,6 +132,16 @@ async fn store(writer: &Writer<'_>) -> Result {
     let position = at.position;
     tracing::debug!(volume = writer.job.name, %position, parts, "stored a checkpoint");
     Ok(())
+}
+
+async fn wait_for_objects(writer: &Writer<'_>, position: Position) {
+    let began = tokio::time::Instant::now();
+    while !writer.term.source.is_in_bucket(writer.job.volume, position) {
+        if began.elapsed() > DIRTY_MAX {
+            (writer.progress).failed(Activity::Checkpoint, &writer.lacks_objects());
+        }
+        tokio::time::sleep(DIRTY_LOOK).await;
+    }
 }
 
 /// Compresses the records into parts, until all are sent or the receiver is gone. Blocks.

@@ -106,7 +106,9 @@ async fn drill(writer: &Writer<'_>) -> Result {
         .node()
         .state
         .volume(job.volume)
-        .and_then(|it| it.second);
+        .and_then(|it| it.second)
+        // A mirror's backup must not depend on the source bucket.
+        .filter(|_| job.set.is_none());
     let mut buckets = vec![Bucket::open(&job.own, &job.prefix, &Archive::options())?];
     // The former source's bucket may be gone. Its objects then count as missing.
     buckets.extend(second.and_then(|it| Bucket::open(&it, &job.prefix, &Archive::options()).ok()));

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use heliofs_proto::v1::{BackupLog, BackupPieces, command::Op};
-use meta_leader::clock::now;
 use meta_server::backup::{Batch, Cursor};
 use tokio::time::Instant;
 
@@ -19,21 +18,26 @@ use crate::index::{Name, Point};
 /// a volume that is always busy makes 86,400 a day.
 const UPLOAD_EVERY: Duration = Duration::from_secs(1);
 
+/// The same for a mirror, whose copies lag anyway.
+const MIRROR_UPLOAD_EVERY: Duration = Duration::from_secs(10);
+
 /// How soon the first commit after a pause is noticed.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// The entries of one file, before compression.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Proxies with writeback normally upload within this time.
-const DIRTY_MAX: Duration = Duration::from_secs(60);
+/// Proxies with writeback normally upload within this time, and a mirror's clients copy.
+pub(super) const DIRTY_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until a file cannot be stored or the log was trimmed.
 pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
     let mut requests = writer.term.source.requests();
     let (mut time, mut was_idle, mut advanced) = (0, false, Instant::now());
+    let every = writer.job.set.map_or(UPLOAD_EVERY, |_| MIRROR_UPLOAD_EVERY);
     loop {
-        let (began, read_at, after) = (Instant::now(), now(), cursor.position());
+        let read_at = writer.term.source.current_until(writer.job.volume);
+        let (began, after) = (Instant::now(), cursor.position());
         let batch = cursor.read(BATCH_BYTES).await.map_err(Error::local)?;
         let (is_current, is_empty) = (batch.digest.is_some(), batch.entries.is_empty());
         if cursor.position().epoch != after.epoch {
@@ -70,8 +74,9 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
         if is_current || !is_empty {
             advanced = began;
         } else if advanced.elapsed() > DIRTY_MAX {
-            let stalled = Error::local("proxies with writeback have not uploaded their data");
-            writer.progress.failed(Activity::Upload, &stalled);
+            writer
+                .progress
+                .failed(Activity::Upload, &writer.lacks_objects());
         }
         was_idle = is_empty && is_current;
         let pause = match (is_empty, is_current) {
@@ -85,7 +90,7 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
             {
                 continue;
             }
-            (false, _) => UPLOAD_EVERY.saturating_sub(began.elapsed()),
+            (false, _) => every.saturating_sub(began.elapsed()),
         };
         pause_or_request(pause, &mut requests).await;
     }

@@ -7,12 +7,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use heliofs_proto::v1::{BackupPieces, retain::Change};
+use heliofs_proto::v1::BackupPieces;
 use meta_leader::clock::now;
 use tokio::time::Instant;
 
 use super::writer::{Activity, Writer};
-use super::{Job, LOOK_EVERY, RETRY, Term, catalog, checkpoint};
+use super::{Job, LOOK_EVERY, RETRY, Term, catalog, checkpoint, mirror};
 use crate::archive::PARALLEL;
 use crate::catalog::Contents;
 use crate::error::{Error, Result};
@@ -92,6 +92,9 @@ async fn tidy(writer: &Writer<'_>, retention: Duration) -> Result {
         .term
         .expect_current(writer.job, &writer.archive, &index)
         .await?;
+    if writer.job.set.is_some() {
+        mirror::note_upload(writer).await?;
+    }
     advance(writer, &index).await?;
     let is_pruned = prune(writer, &index).await?;
     writer.delete(&writer.index().orphans()).await?;
@@ -133,12 +136,9 @@ pub(super) async fn release_unannounced(writer: &Writer<'_>) -> Result {
     let Some((settings, recorded)) = retention.backup.zip(retention.horizon) else {
         return Ok(());
     };
-    let expiry = writer
-        .term
-        .source
-        .expiry(Duration::from_secs(settings.retention_seconds));
-    let Some(to) = index
-        .horizon_at(expiry)
+    let period = Duration::from_secs(settings.retention_seconds);
+    let Some(to) = writer
+        .expired_up_to(&index, period)?
         .filter(|to| to.position > recorded.at())
     else {
         return Ok(());
@@ -147,7 +147,7 @@ pub(super) async fn release_unannounced(writer: &Writer<'_>) -> Result {
         .term
         .expect_current(writer.job, &writer.archive, &index)
         .await?;
-    writer.retain(Change::Advance(to.into())).await
+    writer.advance(to).await
 }
 
 /// Lists the bucket and compares it with the catalog, which must not be replaced in between.
@@ -172,12 +172,8 @@ async fn advance(writer: &Writer<'_>, index: &Index) -> Result {
     let Some((settings, recorded)) = retention.backup.as_ref().zip(recorded) else {
         return Ok(());
     };
-    let time = writer
-        .term
-        .source
-        .expiry(Duration::from_secs(settings.retention_seconds));
-    let to = index
-        .horizon_at(time)
+    let to = writer
+        .expired_up_to(index, Duration::from_secs(settings.retention_seconds))?
         .unwrap_or_default()
         .max(writer.horizon());
     let state = &writer.term.source.node().state;
@@ -185,7 +181,8 @@ async fn advance(writer: &Writer<'_>, index: &Index) -> Result {
         .oldest_deletion(writer.job.volume)
         .map_err(Error::local)?;
     // The move is a command, which is uploaded. An idle volume must come to rest.
-    let releases = freed.is_some_and(|freed| freed <= to.position)
+    let releases = writer.job.set.is_some()
+        || freed.is_some_and(|freed| freed <= to.position)
         || to.position.epoch > recorded.position.epoch
         || retention.marks.iter().any(|mark| mark.at() < to.position)
         || index.expired(to.position).len() > index.expired(recorded.position).len();
@@ -193,7 +190,7 @@ async fn advance(writer: &Writer<'_>, index: &Index) -> Result {
         // Readers of the bucket learn of it before any object is deleted.
         *writer.horizon.lock() = to;
         catalog::publish(writer).await?;
-        writer.retain(Change::Advance(to.into())).await?;
+        writer.advance(to).await?;
     }
     Ok(())
 }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use blockstore::{AgeKey, StoreError};
 use heliofs_proto::ids::{Epoch, Position, VolumeId};
+use heliofs_proto::v1::mirror_backup_change::Change as SetChange;
 use heliofs_proto::v1::{self, retain::Change};
 use meta_core::query;
 use meta_leader::clock::now;
@@ -13,11 +15,12 @@ use meta_server::backup::{Cursor, CursorError, Source};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Job, Term, catalog, drill, revocations, ship, upkeep};
+use super::{Job, Term, catalog, drill, mirror, revocations, ship, upkeep};
 use crate::archive::Archive;
 use crate::catalog::Contents;
 use crate::error::{Error, Result};
 use crate::index::{Index, Name, Point, Window};
+use crate::sets;
 
 /// The work that can fail by itself, the most serious first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -190,6 +193,10 @@ impl<'a> Writer<'a> {
     async fn work(&self) -> Result {
         // Only a backup that can be written retains objects. Otherwise a volume whose nodes never
         // reach the bucket would never free any space.
+        if let Some(set) = self.job.set {
+            mirror::open(self)?;
+            sets::mark(self.archive.bucket(), set).await?;
+        }
         catalog::publish(self).await?;
         if self.retention()?.horizon.is_none() {
             self.retain(Change::Begin(true)).await?;
@@ -261,6 +268,9 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) fn retention(&self) -> Result<v1::Retention> {
+        if self.job.set.is_some() {
+            return Ok(mirror::open(self)?.retention());
+        }
         self.term
             .source
             .retention(self.job.volume)
@@ -270,6 +280,33 @@ impl<'a> Writer<'a> {
     pub(super) async fn retain(&self, change: Change) -> Result {
         let retained = self.term.source.retain(self.job.volume, change);
         retained.await.map_err(Error::local)
+    }
+
+    /// Where the horizon may move, if moments are kept for `period`.
+    pub(super) fn expired_up_to(&self, index: &Index, period: Duration) -> Result<Option<Point>> {
+        let time = self.term.source.expiry(period);
+        match self.job.set {
+            Some(_) => mirror::horizon_at(self, time),
+            None => Ok(index.horizon_at(time)),
+        }
+    }
+
+    /// Releases the objects that were freed up to `to`.
+    pub(super) async fn advance(&self, to: Point) -> Result {
+        match self.job.set {
+            Some(_) => mirror::change(self.term, self.job, SetChange::Advance(to.into())).await,
+            None => self.retain(Change::Advance(to.into())).await,
+        }
+    }
+
+    /// Why the backup cannot advance although its bucket works.
+    pub(super) fn lacks_objects(&self) -> Error {
+        Error::local(match self.job.set {
+            Some(_) => {
+                "the replica bucket lacks objects: run `heliofs mirror worker`, and see `heliofs mirror status`"
+            }
+            None => "proxies with writeback have not uploaded their data",
+        })
     }
 
     /// The later of the volume's horizon and the one that is being announced.
@@ -302,6 +339,9 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn write(&self, name: Name, body: &impl prost::Message) -> Result {
+        if self.job.set.is_some() {
+            mirror::open(self)?;
+        }
         let bytes = self.archive.write(name, body).await?;
         self.index.lock().0.insert(name, bytes);
         Ok(())

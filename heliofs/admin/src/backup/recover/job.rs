@@ -98,7 +98,7 @@ impl Job<'_> {
             .take_if(|_| self.options.mode == LoadMode::Drill);
         let mut survey = Survey::of(&asked, None).await;
         survey.lineage.prefer(part.lineage());
-        if let Some(saved) = &self.found.secrets {
+        if let Some(saved) = self.found.secrets.as_ref().filter(|_| !part.is_set()) {
             let url = format!("helio://{}", saved.nodes.join(","));
             let owner = Owner {
                 cluster: saved.cluster_id,
@@ -120,7 +120,11 @@ impl Job<'_> {
         without_tokens: bool,
     ) -> Result<bool> {
         let uuid = part.uuid.as_deref().unwrap_or_default();
-        let Some(place) = survey.lineage.backup_outside(&[uuid]) else {
+        let Some(place) = survey
+            .lineage
+            .backup_outside(&[uuid])
+            .filter(|_| !part.is_set())
+        else {
             return Ok(false);
         };
         let why = format!("the backup has moved to {}", place.bucket);

@@ -7,11 +7,13 @@ use crate::backup::{self, BackupInfo, State};
 use crate::health::model::{Backup, BackupState};
 use crate::health::text;
 
-/// Called about twice a minute for each volume that the cluster writes. `target` has the viewer's
-/// token. An error becomes [`BackupState::Unknown`], and never [`BackupState::None`].
+/// Called about twice a minute for each volume that may have a backup here. `target` has the
+/// viewer's token. An error becomes [`BackupState::Unknown`], and never [`BackupState::None`].
 pub(super) async fn read(target: &Target) -> BackupState {
     match backup::status_of(target).await {
-        Ok(info) if info.state == State::Off => BackupState::None,
+        Ok(info) if matches!(info.state, State::Off | State::Mirror | State::Expiring) => {
+            BackupState::None
+        }
         Ok(info) if info.state == State::Removing && info.problem.is_none() => BackupState::None,
         Ok(info) => BackupState::Some(summary(info)),
         Err(error) => BackupState::Unknown(text::sentence(error.message())),

@@ -189,6 +189,20 @@ pub(super) fn copies(list: &mut List, region: &Region, volume: &Volume, status: 
         "" => String::new(),
         error => format!(" The last error was: {}", text::sentence(error)),
     };
+    if copies.on_demand {
+        list.add(
+            Level::Notice,
+            "on-demand",
+            format!("The mirror of {who} is no disaster recovery"),
+        )
+        .detail(format!(
+            "It copies on demand, so {bytes} of file data exists only in the source bucket."
+        ))
+        .run(
+            "To copy everything",
+            format!("mirror bucket {meta} --copy all"),
+        );
+    }
     if let Some(bucket) = volume.needs_second_bucket() {
         list.add(
             Level::Warning,
@@ -199,7 +213,7 @@ pub(super) fn copies(list: &mut List, region: &Region, volume: &Volume, status: 
             "At least {bytes} of file data exists only in {bucket}.{error}"
         ))
         .run("Copy it", format!("mirror worker {meta}"));
-    } else if copies.pending_segments > 0 && status.copy_clients == Some(0) {
+    } else if copies.backlog().0 > 0 && status.copy_clients == Some(0) {
         list.add(
             Level::Warning,
             "backlog",

@@ -39,6 +39,8 @@ pub struct Report {
     /// How many objects the replica bucket lacks.
     #[serde(rename = "objects_at_source_only")]
     pub source_only: u64,
+    /// Their size, without those that could not be copied.
+    pub bytes_at_source_only: u64,
     /// The files that need them, unless the search failed or was skipped.
     #[serde(flatten, serialize_with = "incomplete::as_fields")]
     pub incomplete: Option<Incomplete>,
@@ -196,6 +198,7 @@ impl Report {
             loss: Loss::None,
             lag_ms: status.lag_ms,
             source_only: copies.pending_segments + copies.quarantined_segments,
+            bytes_at_source_only: copies.pending_bytes,
             incomplete: Some(Incomplete::default()),
             impact: Impact::default(),
         };

@@ -257,6 +257,14 @@ impl Impact {
             ),
             Some(_) => {}
         }
+        if copies.on_demand {
+            self.add(
+                "bucket",
+                &own.bucket,
+                "is filled on demand, so it is no disaster recovery; the promoted volume needs the \
+                 source bucket until it has copied the rest",
+            );
+        }
         if copies.first_walk {
             self.not_checked
                 .push("missing objects: the mirror is still counting them".to_owned());

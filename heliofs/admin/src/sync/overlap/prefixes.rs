@@ -21,6 +21,7 @@ pub(super) fn implied_by(path: &Path) -> Option<&Path> {
     let id = u64::from_str_radix(name, 16).map(SegmentId);
     if id.is_ok_and(|id| path.ends_with(id.object_name()))
         || parent.ends_with(heliofs_backup::index::DIRECTORY)
+        || parent.ends_with(heliofs_backup::sets::DIRECTORY)
     {
         return parent.parent();
     }

@@ -216,6 +216,9 @@ impl<'a> Succession<'a> {
                 ));
             }
         }
+        if let Some(warning) = crate::backup::sets::hand_on(self.own, &volume).await {
+            progress.note(&format!("warning: {warning}"));
+        }
         // `reachable_second` has warned about a second bucket that cannot be opened.
         let second = (volume.second.as_ref())
             .and_then(|it| evidence::open(it, lookup::prefix(&volume)).ok());
@@ -245,6 +248,13 @@ async fn ask_mirrors(former: &Former, own: &Cluster) -> Result<Mirrors> {
     let mut found = Mirrors::default();
     for (mirror, role) in former.mirrors.iter().zip(join_all(asked).await) {
         match role {
+            // A mirror's backup names its source.
+            Role::Writer(epoch) if epoch <= former.epoch => {
+                return Err(Error::new(format!("the volume is in use at {}", mirror.url)).hint(
+                    "nothing was changed. To copy files back, use `heliofs mount --at`. For a test, \
+                     use --drill. --force takes the volume over anyway",
+                ));
+            }
             Role::Writer(epoch) => {
                 let why = format!(
                     "the mirror {} has continued the volume in epoch {epoch}",

@@ -29,7 +29,7 @@ pub(crate) struct CreateOptions {
     #[arg(value_name = "META-URL")]
     url: String,
     /// How far back the volume can be restored, such as 7d. Deleted and overwritten data stays in
-    /// the volume's bucket for as long [default for a new backup: 1d].
+    /// the volume's bucket, or a mirror's replica bucket, for as long [default for a new backup: 1d].
     #[arg(long, value_parser = parse_retention, value_name = "TIME")]
     retention: Option<Duration>,
     /// How often the leader verifies the backup. 0 means never [default for a new backup: 1d].
@@ -188,6 +188,7 @@ fn state_name(state: State) -> &'static str {
         State::Failing => "failing",
         State::Removing => "removing",
         State::Mirror => "at the source",
+        State::Expiring => "expiring",
         _ => "off",
     }
 }

@@ -1,7 +1,7 @@
 //! `heliofs mirror bucket`: gives a mirror a replica bucket.
 
-use clap::Args;
-use heliofs_admin::mirror::bucket::{self, Replica};
+use clap::{Args, ValueEnum};
+use heliofs_admin::mirror::bucket::{self, CopyMode, Replica};
 use heliofs_admin::volume::storage::WriteSettings;
 use serde_json::json;
 
@@ -33,6 +33,9 @@ pub(crate) struct Options {
     /// The bucket's region, if its URL does not include it.
     #[arg(long, default_value = "")]
     region: String,
+    /// Which objects are copied [default for a new replica: all].
+    #[arg(long, value_enum, value_name = "MODE")]
+    copy: Option<Mode>,
     /// The most bytes per second that all copiers together read from the source bucket. 0 means no
     /// limit.
     #[arg(long, value_parser = units::parse_large_size, value_name = "SIZE")]
@@ -43,6 +46,14 @@ pub(crate) struct Options {
     /// Take over a prefix that another volume left in the bucket, and delete its objects.
     #[arg(long)]
     force: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Mode {
+    /// Every object, so that the mirror survives the loss of the source bucket.
+    All,
+    /// Only those that this region reads or warms up. This is no disaster recovery.
+    OnDemand,
 }
 
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
@@ -69,7 +80,11 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         retry: options.retry,
         force: options.force,
     };
-    let configured = bucket::configure(&target, &settings).await?;
+    let mode = options.copy.map(|it| match it {
+        Mode::All => CopyMode::All,
+        Mode::OnDemand => CopyMode::OnDemand,
+    });
+    let configured = bucket::configure_with_mode(&target, &settings, mode).await?;
     if json {
         return output::print_json(&json!(configured));
     }
@@ -77,7 +92,19 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     match configured.bucket {
         Some(bucket) => output::line(format_args!(
             "objects of {volume} are copied into {bucket} by new mounts and by `heliofs mirror worker`"
-        )),
-        None => output::line(format_args!("updated the copy settings of {volume}")),
+        ))?,
+        None => output::line(format_args!("updated the copy settings of {volume}"))?,
     }
+    if mode == Some(CopyMode::OnDemand) {
+        output::line(
+            "only what this region reads or warms up is copied, so this is no disaster recovery",
+        )?;
+    }
+    if configured.has_inherited_backup {
+        output::line(
+            "the bucket has a backup, which is kept for its retention period; `heliofs backup create` \
+             continues it",
+        )?;
+    }
+    Ok(())
 }

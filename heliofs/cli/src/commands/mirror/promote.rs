@@ -292,8 +292,9 @@ fn print_forecast(report: &Report) -> Outcome {
     output::line(format_args!("would be {}", report.loss))?;
     if report.source_only > 0 {
         output::line(format_args!(
-            "{} objects are only in the source bucket",
-            report.source_only
+            "{} objects are only in the source bucket, with at least {}",
+            report.source_only,
+            crate::show::units::show_size(report.bytes_at_source_only)
         ))?;
         report.incomplete.iter().try_for_each(print_incomplete)?;
     }

@@ -38,15 +38,23 @@ fn show_copies(status: &Mirror) -> String {
     if copies.walking {
         parts.push("scanning".to_owned());
     }
-    if copies.pending_segments > 0 {
+    let (mut segments, mut bytes) = (copies.pending_segments, copies.pending_bytes);
+    if let Some(demand) = &copies.on_demand {
+        (segments, bytes) = (demand.wanted_segments, demand.wanted_bytes);
         parts.push(format!(
-            "{} to copy ({}), {} in progress",
-            copies.pending_segments,
-            show_size(copies.pending_bytes),
+            "on demand (no disaster recovery), {} held, {} only at the source",
+            show_size(demand.held_bytes),
+            show_size(copies.pending_bytes)
+        ));
+    }
+    if segments > 0 {
+        parts.push(format!(
+            "{segments} to copy ({}), {} in progress",
+            show_size(bytes),
             status.copies_leased
         ));
     }
-    if copies.pending_segments > 0 && status.copy_clients == Some(0) {
+    if segments > 0 && status.copy_clients == Some(0) {
         parts.push("nobody copies (run `heliofs mirror worker`)".to_owned());
     }
     if copies.quarantined_segments > 0 {
@@ -57,6 +65,12 @@ fn show_copies(status: &Mirror) -> String {
     }
     if copies.pulled_bytes > 0 {
         parts.push(format!("{} pulled", show_size(copies.pulled_bytes)));
+    }
+    if copies.backup_bytes > 0 {
+        parts.push(format!(
+            "{} copied only for the backup",
+            show_size(copies.backup_bytes)
+        ));
     }
     parts.join(", ")
 }
@@ -75,7 +89,7 @@ async fn missing(at: At, json: bool) -> Outcome {
             object.segment,
             show_size(object.length),
             object.since,
-            object.quarantine.as_deref().unwrap_or("to be copied")
+            object.quarantine.as_deref().unwrap_or("not copied")
         ))
     });
     listed.await?;
@@ -150,7 +164,10 @@ fn print(mirrors: &[Mirror]) -> Outcome {
             mirror.applied.to_string(),
             behind,
             lag,
-            mirror.complete.to_string(),
+            match mirror.bucket.as_ref().and_then(|it| it.on_demand.as_ref()) {
+                Some(_) => "-".to_owned(),
+                None => mirror.complete.to_string(),
+            },
             show_copies(mirror),
             heard(mirror.contact_ms),
             from(mirror),

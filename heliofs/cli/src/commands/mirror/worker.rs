@@ -242,7 +242,7 @@ async fn watch(
         let mirrors = target.cluster.mirror_status(Some(&target.volume)).await?;
         let copies = mirrors.into_iter().find_map(|status| status.copies);
         let copies = copies.unwrap_or_default();
-        if copies.walk == 0 && copies.pending_segments == 0 {
+        if copies.walk == 0 && copies.backlog().0 == 0 {
             return Ok(copies.quarantined_segments);
         }
     }

@@ -9,6 +9,7 @@ use std::path::Path;
 use blockstore::store::warmup::{Action, Tier};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
+use super::Place;
 use crate::locate::control::{self, Answer, Question, Warmed};
 use crate::locate::mounts::MountNote;
 use crate::show::failure::{Outcome, While};
@@ -55,7 +56,7 @@ impl Mount {
         path: &Path,
         bytes: Range<u64>,
         action: Action,
-        tier: Tier,
+        place: Place,
     ) -> io::Result<Option<Warmed>> {
         // Opening it makes another mount flush what it has written and closed.
         let file = File::open(path)?;
@@ -70,16 +71,30 @@ impl Mount {
         if stat.dev() != self.device {
             return Err(io::Error::other("it is no longer in the same mount"));
         }
-        if (action, tier) == (Action::Evict, Tier::Local) {
+        if (action, place) == (Action::Evict, Place::Cache(Tier::Local)) {
             drop_kernel_pages(&file, &bytes)?;
         }
-        let question = Question::Warmup {
-            inode: stat.ino(),
-            bytes,
-            action,
-            tier,
+        let question = match place {
+            Place::Cache(tier) => Question::Warmup {
+                inode: stat.ino(),
+                bytes,
+                action,
+                tier,
+            },
+            Place::Replica => Question::Replicate {
+                inode: stat.ino(),
+                bytes,
+                only_check: action == Action::Check,
+            },
         };
-        let warmed = ask(&self.note, question)?.warmed;
+        let warmed = match ask(&self.note, question) {
+            Err(error) if place == Place::Replica && control::is_no_answer(&error) => {
+                return Err(io::Error::other(
+                    "its mount does not support --replica; run `heliofs upgrade` on it",
+                ));
+            }
+            answer => answer?.warmed,
+        };
         let warmed = warmed.ok_or_else(|| io::Error::other("the mount sent no result"))?;
         warmed.map(Some).map_err(io::Error::other)
     }
@@ -96,6 +111,7 @@ impl Mount {
                 bytes.end - bytes.start
             },
             placement: 0,
+            has_copier: false,
         })
     }
 

@@ -11,6 +11,9 @@ use crate::store::local;
 impl Group<'_, '_> {
     pub(super) fn backup_put(&mut self, put: &v1::BackupPut) -> Answer {
         let volume = VolumeId(put.volume);
+        if let Some(change) = &put.mirror {
+            self.change_mirror_backup(volume, change)?;
+        }
         let record = &mut self.memory.known(volume)?.backup;
         if let Some(store) = &put.store {
             let before = record.store.take().unwrap_or_default();
@@ -23,8 +26,15 @@ impl Group<'_, '_> {
             record.verification.clone_from(&put.verification);
         }
         record.clock = put.clock.or(record.clock);
-        let encoded = record.encode_to_vec();
-        self.put_sealed(&local::backup(volume), &encoded);
+        self.put_backup(volume);
         Ok(LocalReply::Done)
+    }
+
+    /// Stores the record as it is in memory.
+    pub(super) fn put_backup(&mut self, volume: VolumeId) {
+        if let Some(known) = self.memory.volumes.get(&volume) {
+            let encoded = known.backup.encode_to_vec();
+            self.put_sealed(&local::backup(volume), &encoded);
+        }
     }
 }

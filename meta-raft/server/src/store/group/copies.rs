@@ -9,9 +9,11 @@ use meta_core::records::{Record, SegmentRecord};
 use meta_core::{Change, Corruption, View};
 use prost::Message;
 
-use super::{Answer, ApplyError, Group, invalid};
+use super::{Answer, ApplyError, Group, demand, invalid};
 use crate::replies::LocalReply;
-use crate::store::copy_state::{self, add_gap, give_up_target, is_needless, name_target, position};
+use crate::store::copy_state::{
+    self, add_gap, give_up_target, is_backed_up, is_needless, name_target, position,
+};
 use crate::store::local;
 use crate::store::objects::store_followed;
 
@@ -39,18 +41,21 @@ impl Group<'_, '_> {
             .map_err(|error| Corruption::Store(format!("a missing segment: {error}")))?)
     }
 
-    fn set_missing(
+    pub(super) fn set_missing(
         &mut self,
         volume: VolumeId,
         segment: SegmentId,
         old: Option<&v1::MissingSegment>,
         new: Option<v1::MissingSegment>,
     ) {
-        let pending = |record: &v1::MissingSegment| {
-            let is_pending = record.quarantine.is_empty();
-            is_pending.then(|| local::pending(volume, position(record.since), segment))
+        let indexes = |record: &v1::MissingSegment| {
+            let (since, is_pending) = (position(record.since), record.quarantine.is_empty());
+            let pending = is_pending.then(|| local::pending(volume, since, segment));
+            let wanted =
+                (is_pending && record.wanted).then(|| local::wanted(volume, since, segment));
+            pending.into_iter().chain(wanted)
         };
-        if let Some(index) = old.and_then(pending) {
+        for index in old.into_iter().flat_map(indexes) {
             self.delete_local(&index);
         }
         let key = local::missing(volume, segment);
@@ -58,7 +63,7 @@ impl Group<'_, '_> {
             Some(record) => self.put_local(&key, &record.encode_to_vec()),
             None => self.delete_local(&key),
         }
-        if let Some(index) = new.as_ref().and_then(pending) {
+        for index in new.iter().flat_map(indexes) {
             self.put_local(&index, &[]);
         }
         if let Some(known) = self.memory.volumes.get_mut(&volume) {
@@ -157,9 +162,11 @@ impl Group<'_, '_> {
         let since = position(old.since);
         let known = self.memory.volumes.get(&volume);
         let target = known.and_then(|known| known.copies.target);
+        let is_needed = target.is_some_and(|target| since <= target.into())
+            || known.is_some_and(|known| is_backed_up(&known.copies, at));
         if old.quarantine.is_empty() {
             // A copier must look for a former segment, whose object may be the only one of its data.
-            if target.is_some_and(|target| since <= target.into()) || old.look && former.is_some() {
+            if is_needed || old.look && former.is_some() {
                 let kept = v1::MissingSegment {
                     freed: Some(at.into()),
                     ..old.clone()
@@ -214,6 +221,9 @@ impl Group<'_, '_> {
             tracing::warn!(volume = known.record.name, segment = segment.0, %target, "objects that this position refers to no longer exist; a later position becomes \
                  the target");
             give_up_target(&mut known.copies);
+            if is_backed_up(&known.copies, freed) {
+                self.next_backup_set(volume);
+            }
         }
         self.leave_gap(volume, position(kept.since), freed);
         self.set_missing(volume, segment, Some(kept), None);
@@ -247,6 +257,9 @@ impl Group<'_, '_> {
     pub(super) fn second_bucket(&mut self, ask: &v1::SecondBucket) -> Answer {
         let volume = VolumeId(ask.volume);
         let known = self.memory.known(volume)?;
+        if ask.on_demand() {
+            demand::expect_allowed(known, ask.own.is_some())?;
+        }
         let mut is_refilled = false;
         if let Some(own) = &ask.own {
             let storage = known.record.storage.as_ref();
@@ -255,6 +268,12 @@ impl Group<'_, '_> {
                 return Err(invalid(
                     "this cluster is the volume's source, so its objects cannot move to another \
                      bucket",
+                ));
+            }
+            if !same && known.record.second.is_some() && known.backup.mirror.is_some() {
+                return Err(invalid(
+                    "the mirror's backup is in its present replica bucket: run `heliofs backup rm` \
+                     first",
                 ));
             }
             known.record.block_store = store_followed(&known.record, Some(own));
@@ -274,13 +293,18 @@ impl Group<'_, '_> {
         if let Some(rate) = ask.copy_bytes_per_second {
             known.record.copy_bytes_per_second = rate;
         }
+        if let Some(on_demand) = ask.on_demand {
+            demand::set_mode(&mut known.copies, on_demand);
+        }
         if ask.retry && known.copies.walk == 0 {
-            known.copies.walks += 1;
-            known.copies.walk = known.copies.walks;
-            known.copies.walked = 0;
+            begin_recount(&mut known.copies);
         }
         if is_refilled {
             self.forget_stored_formers(volume)?;
+            self.next_backup_set(volume);
+        }
+        if let Some(inherited) = &ask.inherited {
+            self.inherit_backup(volume, inherited);
         }
         self.copies_changed.insert(volume);
         self.put_volume(volume);
@@ -335,6 +359,10 @@ impl Group<'_, '_> {
                         self.set_missing(volume, segment, None, Some(missing));
                     }
                 }
+                None if self.is_on_demand(volume) => {
+                    let bytes = self.segment(volume, segment)?.map_or(0, |it| it.length);
+                    self.count_held(volume, segment, bytes.cast_signed());
+                }
                 None => {}
             }
         }
@@ -364,8 +392,13 @@ impl Group<'_, '_> {
                     let copies = &mut self.memory.known(volume)?.copies;
                     copies.copied_segments += 1;
                     copies.copied_bytes += old.length;
-                    if let Some(freed) = old.freed {
-                        self.queue_deletion(volume, (segment, old.length), time, freed.into())?;
+                    if let Some(freed) = old.freed.map(Position::from) {
+                        if is_backed_up(copies, freed) {
+                            copies.backup_bytes += old.length;
+                        }
+                        self.queue_deletion(volume, (segment, old.length), time, freed)?;
+                    } else {
+                        self.count_held(volume, segment, old.length.cast_signed());
                     }
                 }
                 // It was freed while somebody copied it. While records are loaded nobody can tell.
@@ -420,8 +453,11 @@ impl Group<'_, '_> {
             );
             let missing = v1::MissingSegment {
                 replace: lost.replace,
+                // A read has missed it, unless a check has.
+                wanted: self.is_on_demand(volume) && report.check.is_none(),
                 ..missing_since(head, &record)
             };
+            self.count_held(volume, segment, -record.length.cast_signed());
             self.set_missing(volume, segment, None, Some(missing));
             let copies = &mut self.memory.known(volume)?.copies;
             copies.lost_segments += 1;
@@ -435,6 +471,9 @@ impl Group<'_, '_> {
                 };
                 counts.get_or_insert_default().own_lost += 1;
             }
+        }
+        for segment in &report.wanted {
+            self.want(volume, SegmentId(*segment))?;
         }
         Ok(LocalReply::Done)
     }
@@ -481,11 +520,16 @@ fn note_check(state: &mut v1::CheckState, report: &v1::CheckReport, time: UnixNa
 
 /// Everything that the records name may be missing, and is looked for.
 pub(super) fn begin_walk(state: &mut v1::CopyState) {
-    state.walks += 1;
-    state.walk = state.walks;
-    state.walked = 0;
+    begin_recount(state);
     state.first_walk = true;
     give_up_target(state);
+}
+
+/// Begins a walk that retries the quarantined segments, and counts those that the bucket holds.
+pub(super) fn begin_recount(state: &mut v1::CopyState) {
+    state.walks += 1;
+    state.walk = state.walks;
+    (state.walked, state.held_bytes) = (0, 0);
 }
 
 #[cfg(test)]

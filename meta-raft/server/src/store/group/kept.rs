@@ -29,6 +29,8 @@ impl Group<'_, '_> {
         let volume = VolumeId(command.volume);
         match &command.op {
             _ if applied.reply.error() != FsError::None => {}
+            // The new segment may never be copied, and the nodes would keep its data for ever.
+            _ if self.is_on_demand(volume) => {}
             Some(Op::Relocate(op)) if mirrored => self.keep_moved(volume, op, &applied.changes)?,
             Some(Op::RestoreInline(op)) if mirrored => {
                 for each in &op.extents {

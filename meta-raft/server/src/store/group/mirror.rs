@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use heliofs_proto::error::FsError;
 use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
+use heliofs_proto::lineage;
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1::{self, MirrorState};
 use meta_core::records::{HeadRecord, Record};
@@ -268,6 +269,9 @@ impl<'e> Group<'_, 'e> {
             known.record.prefix.clone_from(&mirror.prefix);
         }
         known.record.fence.clone_from(&promote.fence);
+        if std::mem::take(&mut known.copies.on_demand) {
+            self.copies_changed.insert(volume);
+        }
         self.left_source(volume, &mirror)?;
         // A copy that is not whole is of a source that is not followed any more.
         self.drop_incoming(volume);
@@ -315,6 +319,16 @@ impl<'e> Group<'_, 'e> {
             return Err(Refused(LocalReply::VolumeExists(other)));
         }
         let before = self.memory.volumes.get(&volume);
+        let theirs = begin.storage.as_ref().map(|it| lineage::origin(&it.uuid));
+        // Its objects would replace those of the backup that have the same names.
+        if let Some(known) = before.filter(|it| it.backup.mirror.is_some())
+            && theirs.is_some_and(|it| Some(it) != known.record.origin())
+        {
+            return Err(invalid(
+                "the source has another volume than the one in this mirror's backup: run `heliofs \
+                 backup rm` here first",
+            ));
+        }
         let load = match before.map(|known| known.record.mirror.as_ref()) {
             None => 1,
             Some(Some(known)) => known.load.max(known.loading) + 1,
@@ -472,6 +486,7 @@ impl<'e> Group<'_, 'e> {
         self.delete_local_range(local::places(volume));
         self.delete_local_range(local::all_dirty(volume));
         self.delete_local_range(local::all_pending(volume));
+        self.delete_local_range(local::all_wanted(volume));
         self.delete_local_range(local::all_missing(volume));
         self.delete_local_range(local::all_deletions(volume));
         self.delete_local_range(local::all_deletions_of(volume));
@@ -499,6 +514,9 @@ impl<'e> Group<'_, 'e> {
             copies: v1::CopyState {
                 pending_segments: 0,
                 pending_bytes: 0,
+                wanted_segments: 0,
+                wanted_bytes: 0,
+                overdue: None,
                 quarantined_segments: 0,
                 gaps: Vec::new(),
                 shown: before.copies.shown.filter(|_| goes_on),
@@ -513,6 +531,7 @@ impl<'e> Group<'_, 'e> {
             begin_walk(&mut known.copies);
         }
         self.memory.volumes.insert(volume, known);
+        self.next_backup_set_without_queue(volume);
         self.swapped.insert(volume);
         self.queues_changed.insert(volume);
         self.copies_changed.insert(volume);

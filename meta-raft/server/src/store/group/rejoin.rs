@@ -66,7 +66,13 @@ impl Group<'_, '_> {
             // What the bucket has lost since it was the source's nobody has looked for.
             check.ended = 0;
         }
+        let has_queue = record.second.is_some();
         let before = std::mem::replace(&mut known.record, record);
+        if has_queue {
+            self.next_backup_set(volume);
+        } else {
+            self.next_backup_set_without_queue(volume);
+        }
         self.left_source(volume, &before.mirror.unwrap_or_default())?;
         self.copies_changed.insert(volume);
         self.put_volume(volume);

@@ -29,6 +29,12 @@ impl Group<'_, '_> {
             return Err(invalid("a slot needs a name"));
         };
         let known = self.memory.known(VolumeId(asked.volume))?;
+        if asked.cluster_id != 0 && known.is_on_demand() {
+            return Err(invalid(
+                "the source is a mirror that copies on demand, so its bucket lacks objects: follow \
+                 the region that accepts writes, or run `heliofs mirror bucket --copy all` there",
+            ));
+        }
         let before = known.slots.get(&asked.name);
         if let Some(before) = before
             && !create.reset

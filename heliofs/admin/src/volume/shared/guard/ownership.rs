@@ -155,6 +155,7 @@ async fn inspect_unmarked(bucket: &Bucket) -> Result<Prefix<'_>> {
         name == EPOCH_NAME
             || evidence::is_marker(name)
             || name.starts_with(DIRECTORY)
+            || name.starts_with(heliofs_backup::sets::DIRECTORY)
             || segments::parse_name(name).is_some()
     };
     match names.find(|name| !is_a_volumes(name)) {
