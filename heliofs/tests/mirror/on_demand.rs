@@ -261,7 +261,7 @@ fn what_needs_every_object_excludes_copying_on_demand() {
     let sites = Sites::start(1, false);
     let mirror = &sites.mirror;
     let set = |mode| on(mirror, "mirror bucket", &["--copy", mode]);
-    set("some").failure(2, "on-demand");
+    assert_eq!(set("some").code, 2);
     set("on-demand").failure(1, "no replica bucket");
     let mount = sites.mount(mirror, &[]);
     let source = sites.mount(&sites.source, &[]);

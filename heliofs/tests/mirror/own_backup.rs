@@ -327,9 +327,13 @@ fn the_backup_outlives_a_promotion_a_failback_and_its_cluster() {
         .success();
         catch_up(writer, former, VOLUME);
     };
-    write(&sites, &sites.source, 0..2);
+    let last = write(&sites, &sites.source, 0..2).remove(1).1;
+    let idle = (now(), last);
+    wait_for_backup(&sites.mirror);
     promote(&sites.mirror, &[]).success();
+    wait_for_backup(&sites.mirror);
     let moments = write(&sites, &sites.mirror, 2..3);
+    expect_restorable(&sites, &[idle]);
     assert_eq!(status(&sites.mirror)["is_of_mirror"], false);
     expect_restorable(&sites, &moments);
 

@@ -67,7 +67,11 @@ pub fn end_at(contents: &mut Contents, next: i64) {
 fn periods(contents: &Contents) -> Vec<(Point, Point)> {
     let timeline = Timeline::of(contents);
     let windows = contents.windows().into_iter().map(|it| (it.first, it.last));
-    let all = windows.chain(contents.promised());
+    let held = contents.catalog.held_until.as_ref().map(Point::from);
+    let all = windows.chain(contents.promised()).map(|(first, last)| {
+        let held = held.filter(|it| it.position == last.position);
+        (first, last.max(held.unwrap_or(last)))
+    });
     all.map(|(first, last)| (timeline.corrected(first), timeline.corrected(last)))
         .collect()
 }
@@ -164,6 +168,13 @@ mod tests {
         assert!(
             gap.contains(&show_time(200)) && gap.contains(&show_time(300)),
             "{gap}"
+        );
+        let mut idle = first.clone();
+        let last = idle.windows()[0].last;
+        idle.catalog.held_until = Some(Point { time: 250, ..last }.into());
+        assert_eq!(
+            locate(250, &[(100, &idle), (300, &loaded)], None).unwrap(),
+            Some(0)
         );
         let found =
             [50, 250, 300, 999].map(|it| locate(it, &[(100, &first)], Some(&promoted)).unwrap());

@@ -48,7 +48,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The first and the longest wait after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
-/// How long a source that has handed its volume over goes on uploading its last entries.
+/// How long a source that has handed its volume over, or a set that has ended, goes on uploading.
 const HANDOVER_GRACE: Duration = Duration::from_secs(2);
 
 /// Runs until `cancel`. Errors are published in each backup's status, and the work is retried.
@@ -210,16 +210,30 @@ impl Running {
             return true;
         }
         let now = tokio::time::Instant::now();
-        let was_handed_over = matches!(self.job.duty, Duty::Write(_))
-            && self.job.set.is_none()
-            && self.source.node().state.is_mirror(self.job.volume);
-        was_handed_over && now < *self.ends.get_or_insert(now + HANDOVER_GRACE)
+        let (state, volume) = (&self.source.node().state, self.job.volume);
+        let has_last_upload = match self.job.set {
+            Some(set) => state.open_set(volume) != Some(set),
+            None => matches!(self.job.duty, Duty::Write(_)) && state.is_mirror(volume),
+        };
+        has_last_upload && now < *self.ends.get_or_insert(now + HANDOVER_GRACE)
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.source.publish(self.job.volume, None);
+        let (state, job) = (&self.source.node().state, &self.job);
+        // The status may be that of the next set by now, or of the backup after a promotion.
+        let has_successor = state
+            .open_set(job.volume)
+            .is_some_and(|it| Some(it) != job.set)
+            || job.set.is_some()
+                && state
+                    .head(job.volume)
+                    .is_some_and(|it| it.0.epoch != job.epoch)
+                && !state.is_mirror(job.volume);
+        if !has_successor {
+            self.source.publish(job.volume, None);
+        }
     }
 }
 
@@ -296,6 +310,9 @@ async fn back_up(term: &Term, job: &Job) {
         let Err(error) = attempt else {
             return;
         };
+        if progress.has_ended() {
+            return tracing::debug!(volume = job.name, %error, "a set of the backup has ended");
+        }
         progress.failed(writer::Activity::Upload, &error);
         if began.elapsed() > RETRY.1 {
             pause = RETRY.0;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::object::backend::layout;
 use heliofs_backup::Replica;
 use heliofs_proto::ids::{NodeId, Position};
 use heliofs_proto::v1;
@@ -95,7 +96,11 @@ impl Past {
             volume: found.volume.id,
             name: found.volume.name.clone(),
             storage: found.volume.storage.clone(),
-            second: found.second().cloned(),
+            // The former source may be gone for good.
+            second: found
+                .second()
+                .filter(|it| !layout::lacks_directory(it))
+                .cloned(),
             prefix: found.prefix().to_owned(),
             drill: true,
             ..v1::LoadBegin::default()

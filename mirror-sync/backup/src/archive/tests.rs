@@ -27,7 +27,8 @@ struct Store {
 
 impl Store {
     fn set(&mut self, name: Name, content: Option<Vec<u8>>) {
-        self.objects.insert(format!("vol/{DIRECTORY}/.{name}"), content);
+        self.objects
+            .insert(format!("vol/{DIRECTORY}/.{name}"), content);
     }
 
     fn page(&self, query: &str) -> String {

@@ -134,6 +134,22 @@ pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
     Ok(has_all_marks)
 }
 
+/// Records how long the last state of an ended set has held. An idle volume writes nothing, so a
+/// reader could not tell that time from a gap.
+pub(super) async fn conclude(writer: &Writer<'_>) -> Result {
+    let mut written = writer.catalog.lock().await;
+    let Some(mut catalog) = written.catalog.clone() else {
+        return Ok(());
+    };
+    catalog.held_until = writer.progress.recovery_point();
+    let older = written.names();
+    written.version.serial += 1;
+    for name in written.names() {
+        writer.archive.write(name, &catalog).await?;
+    }
+    writer.delete(&older).await.map(drop)
+}
+
 /// The catalog without its secrets, and whether it has every mark.
 fn describe(writer: &Writer<'_>, volume: &v1::Volume) -> Result<(BackupCatalog, bool)> {
     let (horizon, index) = (writer.horizon(), writer.index());
@@ -171,6 +187,7 @@ fn describe(writer: &Writer<'_>, volume: &v1::Volume) -> Result<(BackupCatalog, 
         mirrors,
         separate_bucket: writer.job.separate.is_some(),
         secrets: bytes::Bytes::new(),
+        held_until: None,
     };
     Ok((catalog, has_all_marks))
 }

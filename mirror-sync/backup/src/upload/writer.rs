@@ -35,6 +35,7 @@ pub(super) struct Progress {
     source: Source,
     volume: VolumeId,
     epoch: Epoch,
+    set: Option<i64>,
     name: String,
     state: Mutex<(v1::BackupProgress, BTreeMap<Activity, String>)>,
     /// Whether the log already says that the bucket rejects deletions.
@@ -50,6 +51,7 @@ impl Progress {
             source: term.source.clone(),
             volume: job.volume,
             epoch: job.epoch,
+            set: job.set,
             name: job.name.clone(),
             state: Mutex::default(),
             has_warned: AtomicBool::new(false),
@@ -64,8 +66,27 @@ impl Progress {
         change(progress);
         progress.problem = problems.values().next().cloned().unwrap_or_default();
         progress.is_full = StoreError::tells_of_no_space(&progress.problem);
-        self.source
-            .publish_in(self.volume, self.epoch, progress.clone());
+        if !self.has_ended() {
+            (self.source).publish_in(self.volume, self.epoch, progress.clone());
+        }
+    }
+
+    /// Whether it is that of a set which is no longer open.
+    pub(super) fn has_ended(&self) -> bool {
+        self.set.is_some() && self.set != self.source.node().state.open_set(self.volume)
+    }
+
+    /// The last position that can be restored, and until when it was the volume's last.
+    pub(super) fn recovery_point(&self) -> Option<v1::Moment> {
+        let progress = &self.state.lock().0;
+        let position = progress.uploaded?.into();
+        Some(
+            Point {
+                position,
+                time: progress.recovery_point,
+            }
+            .into(),
+        )
     }
 
     pub(super) fn uploaded(&self) -> Option<Position> {
@@ -181,6 +202,13 @@ impl<'a> Writer<'a> {
         };
         writer.take_over().await?;
         let failed = writer.work().await;
+        if progress.has_ended() {
+            let backup = term.source.node().state.mirror_backup(job.volume);
+            return match backup.filter(v1::MirrorBackup::is_on) {
+                Some(_) => catalog::conclude(&writer).await,
+                None => Ok(()),
+            };
+        }
         // A full bucket needs the space that expired objects take.
         if matches!(failed, Err(Error::Store(_)))
             && let Err(error) = upkeep::release_unannounced(&writer).await
@@ -206,6 +234,7 @@ impl<'a> Writer<'a> {
             failed = ship::run(self, cursor) => failed,
             failed = catalog::run(self) => failed,
             failed = catalog::watch_for_twin(self) => failed,
+            failed = mirror::until_ended(self), if self.job.set.is_some() => failed,
             never = upkeep::run(self) => match never {},
             never = drill::run(self) => match never {},
         }
