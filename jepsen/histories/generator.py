@@ -138,6 +138,8 @@ def _urge(model: Model, step: Step) -> float:
         case "stop" | "wipe":
             is_due = not model.takeovers and bool(standbys) and step.subject == model.owner
             is_due |= step.subject in map(model.middle_of, model.sites)
+        case "keep":
+            is_due = not model.kept
         case "throttle":
             is_due = bool(model.sites[step.subject].disk.complete) and bool(model.takeovers)
         case "save-disk":

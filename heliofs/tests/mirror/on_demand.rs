@@ -180,6 +180,7 @@ fn a_worker_copies_what_a_read_only_token_has_read_and_later_everything() {
     mount.unmount();
     assert_ne!(bucket(&sites)["pending_bytes"], 0);
     expect_chosen_without_source(&sites);
+    on(&sites.mirror, "fsck", &sites.unlocked(&["--level", "data"])).success();
 
     on(&sites.mirror, "mirror bucket", &["--copy", "all"]).success();
     copy_all(&sites.mirror);
@@ -296,4 +297,37 @@ fn what_needs_every_object_excludes_copying_on_demand() {
     set("on-demand").failure(1, "backup rm");
     on(mirror, "backup rm", &["--yes"]).success();
     set("on-demand").success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_directory_token_warms_up_and_a_former_backlog_leaves_nothing_behind() {
+    let sites = Sites::start(1, false);
+    sites.give_bucket(&[]).success();
+    token(&sites.source, "owner", &[VOLUME, "--directory", "/team"]);
+    let source = sites.mount(&sites.source, &["--no-bgjob"]);
+    fs::write(source.join("freed"), noise(1 << 20, 0)).unwrap();
+    fs::write(source.join("inline"), noise(32 << 10, 1)).unwrap();
+    on(&sites.source, "compact", &[]).success();
+    sites.catch_up();
+    assert_ne!(bucket(&sites)["kept_inline_bytes"], 0);
+    fs::remove_file(source.join("freed")).unwrap();
+    sites.catch_up();
+    on(&sites.mirror, "mirror bucket", &["--copy", "on-demand"]).success();
+    let _worker = sites.worker(&[]);
+    wait_for_status(&sites.mirror, VOLUME, "the end of the backlog", |it| {
+        it["bucket"]["kept_inline_bytes"] == 0 && it["bucket"]["pending_bytes"] == 0
+    });
+
+    fs::write(source.join("team/file"), noise(1 << 20, 2)).unwrap();
+    source.unmount();
+    sites.catch_up();
+    let team = token(&sites.mirror, "team", &[VOLUME, "--directory", "/team"]);
+    let mount = Mount::with_token(&sites.mirror, VOLUME, &team, &[]);
+    run(Command::new(HELIOFS)
+        .args(["warmup", "--replica"])
+        .arg(&mount.path))
+    .success();
+    assert_eq!(bucket(&sites)["pending_bytes"], 0);
+    mount.unmount();
 }

@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use crate::support::cluster::run;
 use crate::support::mirror::{
-    FORCE, VOLUME, catch_up, copy_all, give_bucket, mirror_of, promote, tree, wait_for_status,
+    FORCE, VOLUME, catch_up, copy_all, give_bucket, mirror_of, promote, tree, wait_complete,
+    wait_for_status,
 };
 use crate::support::sites::{Sites, object_sizes, on};
 use crate::support::token::keep;
@@ -360,4 +361,46 @@ fn the_backup_outlives_a_promotion_a_failback_and_its_cluster() {
     on(&sites.mirror, "backup create", &[]).success();
     assert_eq!(status(&sites.mirror)["retention_seconds"], 30 * 86_400);
     expect_restorable(&sites, &moments);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_set_keeps_its_last_seconds_and_claims_no_later_time() {
+    let mut sites = backed_up(1, false, "30d");
+    on(&sites.source, "backup rm", &["--yes"]).success();
+    let worker = sites.worker(&[]);
+    let mount = sites.mount(&sites.source, &["--no-bgjob"]);
+    let moments: Vec<_> = (0..3).map(|round| change(&mount, round)).collect();
+    mount.unmount();
+    wait_complete(&sites.source, &sites.mirror, VOLUME);
+    // Only the last quarter of a second may be missing, and these moments are older.
+    std::thread::sleep(Duration::from_secs(2));
+    drop(worker);
+    let (url, replica) = (sites.source.volume_url(VOLUME), sites.path("replica"));
+    let in_place = [
+        "backup",
+        "recover",
+        &url,
+        &replica,
+        "--in-place",
+        "--at",
+        &moments[0].0,
+    ];
+    let rejected = sites.source.run(&in_place);
+    assert!(
+        rejected.code == 1 && format!("{}{}", rejected.out, rejected.err).contains("does not use")
+    );
+
+    sites.source.kill_node(0);
+    fs::remove_dir_all(sites.path("source")).unwrap();
+    promote(&sites.mirror, &FORCE).success();
+    let mount = sites.mount(&sites.mirror, &[]);
+    let (later, _) = change(&mount, 3);
+    mount.unmount();
+    expect_restorable(&sites, &moments);
+    let point = sites.path("mnt");
+    fs::create_dir(&point).unwrap();
+    on(&sites.mirror, "mount", &[&point, "--at", &later]).failure(1, "has continued");
+    on(&sites.mirror, "backup create", &[]).success();
+    on(&sites.mirror, "destroy", &["--yes", "--force"]).failure(1, "backup rm");
 }

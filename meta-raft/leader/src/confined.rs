@@ -391,6 +391,8 @@ impl Confined {
             Some(response::Body::Maintained(v1::Maintained {
                 answer: Some(v1::maintained::Answer::Inline(_)),
             })) => {}
+            // It has only segments that the client has named.
+            Some(response::Body::Copies(copies)) if copies.demanded.is_some() => {}
             // Of the whole volume. Whoever asks is refused before.
             Some(
                 response::Body::Deletions(_)

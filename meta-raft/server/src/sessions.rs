@@ -6,7 +6,7 @@
 pub mod attach;
 pub mod copies;
 pub mod deletions;
-mod demand;
+pub(crate) mod demand;
 pub mod maintain;
 mod refusals;
 

@@ -76,6 +76,12 @@ fn periods(contents: &Contents) -> Vec<(Point, Point)> {
         .collect()
 }
 
+/// The last time for which a set is known to have the volume's state.
+pub fn end(contents: &Contents) -> i64 {
+    let ends = periods(contents).into_iter().map(|(_, last)| last.time);
+    ends.max().unwrap_or_default()
+}
+
 /// The index of the set that has the volume's state at `time`. `sets` has the oldest first, each with
 /// the time when it began. `ordinary` is the backup that has taken over after a promotion or a
 /// recovery, and `None` means that the moment is to be looked for there.
@@ -92,6 +98,9 @@ pub fn locate(
         .collect();
     let others = ordinary.map(periods).unwrap_or_default();
     let begun = own.iter().filter(|(_, (first, _))| first.time <= time);
+    // Sets that had ended by then can have that time only from a clock that was ahead.
+    let open = begun.clone().rfind(|(set, _)| sets[*set].0 <= time);
+    let begun = begun.filter(|(set, _)| open.is_none_or(|it| it.0 <= *set));
     // The oldest set wins, because the source may have repeated that time since.
     if let Some((set, _)) = begun.clone().find(|(_, (_, last))| time <= last.time) {
         return Ok(Some(*set));
@@ -186,9 +195,8 @@ mod tests {
         let mut ahead = set(0, (10, 100), (20, 9 * SKEW_MAX));
         end_at(&mut ahead, 200);
         let corrected = set(0, (21, 200), (30, 3 * SKEW_MAX));
-        assert_eq!(
-            locate(2 * SKEW_MAX, &[(100, &ahead), (200, &corrected)], None).unwrap(),
-            Some(1)
-        );
+        let sets = [(100, &ahead), (200, &corrected)];
+        let found = [150, 201, 2 * SKEW_MAX].map(|it| locate(it, &sets, None).unwrap());
+        assert_eq!(found, [0, 1, 1].map(Some));
     }
 }

@@ -85,8 +85,8 @@ pub fn replicate(
     bytes: Range<u64>,
     only_check: bool,
 ) -> BoxFuture<'_, Result<Replicated, String>> {
-    const NO_REPLICA: &str = "the mount's volume has no replica bucket; `heliofs mirror bucket` \
-                              gives a mirror one";
+    const NO_REPLICA: &str = "the mounted cluster has no replica bucket; mount a mirror that \
+                              `heliofs mirror bucket` has given one";
     Box::pin(async move {
         let session = fs.session();
         if session.welcome().second.is_none() {

@@ -352,7 +352,11 @@ impl Found {
     }
 
     /// The set that has the state at `time`, unless the ordinary backup is to be asked.
-    async fn choose_set(&self, time: i64) -> heliofs_backup::Result<Option<Part>> {
+    async fn choose_set(
+        &self,
+        time: i64,
+        progress: &dyn Progress,
+    ) -> heliofs_backup::Result<Option<Part>> {
         // A set that cannot be read may be the one that has the moment.
         let own = self.sets.others(None).await.into_iter();
         let mut own = own.collect::<heliofs_backup::Result<Vec<_>>>()?;
@@ -360,22 +364,31 @@ impl Found {
             Some(place) => Part::open(place, self.prefix()).await.ok(),
             None => None,
         };
-        let sets = own
+        let each = own
             .iter()
             .filter_map(|it| Some((it.archive.set()?, &it.contents)));
-        let sets: Vec<_> = sets.collect();
-        // Without its files, nobody knows whether the ordinary backup has later commits.
-        if ordinary.is_none() && !self.is_of_mirror() {
-            let ends = sets
-                .iter()
-                .flat_map(|it| it.1.windows())
-                .map(|it| it.last.time);
-            if ends.max() < Some(time) {
-                return Ok(None);
+        let ordinary = ordinary.as_ref().map(|it| &it.contents);
+        let Some(index) = sets::locate(time, &each.collect::<Vec<_>>(), ordinary)? else {
+            return Ok(None);
+        };
+        let is_last = index + 1 == own.len() && ordinary.is_none_or(|it| it.windows().is_empty());
+        let set = own.swap_remove(index);
+        let end = sets::end(&set.contents);
+        if is_last && time > end {
+            let end = heliofs_backup::show_time(end);
+            if !self.sets.is_open(&set).await? {
+                let why =
+                    format!("the mirror's backup ends at {end}, and the volume has continued");
+                return Err(heliofs_backup::Error::NotCovered(why));
+            }
+            // A cluster knows its recovery point.
+            if self.status.is_none() {
+                progress.note(&format!(
+                    "note: the backup's last change is from {end}; it lacks later ones if the mirror was behind"
+                ));
             }
         }
-        let found = sets::locate(time, &sets, ordinary.as_ref().map(|it| &it.contents))?;
-        Ok(found.map(|it| own.swap_remove(it)))
+        Ok(Some(set))
     }
 
     /// The parts in the buckets that the backup was in before.
@@ -432,11 +445,17 @@ impl Found {
         if let At::Time(time) = at
             && !self.sets.is_empty()
         {
-            match self.choose_set(*time).await {
+            match self.choose_set(*time, progress).await {
                 Ok(Some(part)) => return Ok((part, None)),
                 Ok(None) => {}
                 // The former source's backup may have what the mirror has missed.
-                Err(heliofs_backup::Error::NotCovered(_)) if !self.is_of_mirror() => {}
+                Err(gap @ heliofs_backup::Error::NotCovered(_)) => {
+                    let former = self.former(progress).await;
+                    let mut windows = former.iter().flat_map(|it| it.contents.windows());
+                    if !windows.any(|it| it.first.time <= *time) {
+                        return Err(gap);
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -84,6 +84,13 @@ impl Sets {
         parts
     }
 
+    /// Whether the volume may still be in the state with which this set ends.
+    pub(super) async fn is_open(&self, set: &Part) -> heliofs_backup::Result<bool> {
+        let is_newest = set.archive.set() == self.began.last().copied();
+        let has_continued = set.archive.bucket().epoch().await? > set.contents.epoch().0;
+        Ok(is_newest && !has_continued && set.contents.catalog.held_until.is_none())
+    }
+
     /// What a cluster must record in order to retain these sets.
     async fn inheritance(&self) -> Result<Option<v1::MirrorBackup>> {
         let Some(newest) = self.newest().await.map_err(failure)? else {

@@ -111,6 +111,10 @@ pub struct BackupInfo {
     pub separate_bucket: bool,
     /// Whether it is the backup that a mirror keeps, or has kept, in its replica bucket.
     pub is_of_mirror: bool,
+    /// Until when the replica bucket keeps moments from before a reload, a promotion or a similar
+    /// break, which `windows` and `bytes` leave out. It is in nanoseconds since 1970.
+    #[serde(serialize_with = "serialize::optional_time")]
+    pub earlier_sets_until: Option<i64>,
     /// How far back the volume can be restored.
     pub retention_seconds: u64,
     /// How often the leader verifies the backup. 0 means never.
@@ -136,6 +140,11 @@ pub struct BackupInfo {
 impl From<v1::BackupStatus> for BackupInfo {
     fn from(status: v1::BackupStatus) -> Self {
         let (retention, is_of_mirror) = (retention(&status), shows_own(&status));
+        let earlier_sets_until = own(&status).filter(|it| !it.is_removing).and_then(|own| {
+            let period = Duration::from_secs(own.settings.as_ref()?.retention_seconds);
+            let ended = own.sets.iter().rfind(|set| set.ended != 0)?.ended;
+            Some(ended.saturating_add(period.as_nanos().try_into().unwrap_or(i64::MAX)))
+        });
         let (is_at_source, is_written) = (status.mirror && !is_of_mirror, is_written(&status));
         let (record, progress) = (
             status.record.unwrap_or_default(),
@@ -164,6 +173,7 @@ impl From<v1::BackupStatus> for BackupInfo {
             is_full: progress.is_full,
             separate_bucket: store.is_some(),
             is_of_mirror,
+            earlier_sets_until,
             bucket: store.map_or(status.own_bucket, |store| store.bucket),
             retention_seconds: settings.retention_seconds,
             verify_seconds: settings.verify_seconds,

@@ -133,11 +133,10 @@ pub async fn plan<'a>(target: &'a Target, options: &'a DestroyOptions) -> Result
         expect_no_mirrors(target, &volume).await?;
     }
     let backup = backup::settings::written_here(target).await?;
-    if volume.mirror.is_some()
-        && backup
-            .as_ref()
-            .is_some_and(|it| it.is_of_mirror && it.state != backup::State::Removing)
-    {
+    let is_mirrors = |it: &BackupInfo| {
+        it.is_of_mirror && it.state != backup::State::Removing || it.earlier_sets_until.is_some()
+    };
+    if backup.as_ref().is_some_and(is_mirrors) {
         return Err(Error::new(format!(
             "{} has a backup in its replica bucket",
             volume.name

@@ -789,7 +789,7 @@ impl Session {
             all.lacking.extend(found.lacking);
             all.quarantined.extend(found.quarantined);
             all.unscanned.extend(found.unscanned);
-            all.has_copier = found.has_copier;
+            (all.has_copier, all.on_demand) = (found.has_copier, found.on_demand);
         }
         Ok(all)
     }

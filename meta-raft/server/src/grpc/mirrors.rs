@@ -21,8 +21,8 @@ use crate::drivers::slots::bytes_from;
 use crate::levels::REPLICA_USES;
 use crate::proposer::LocalReply;
 use crate::regions;
-use crate::sessions::Context;
 use crate::sessions::hub::VolumeSessions;
+use crate::sessions::{Context, demand};
 
 /// While a bucket is waited for it is looked at this often.
 const COPIES_LOOK: Duration = Duration::from_millis(50);
@@ -556,6 +556,19 @@ impl AdminService {
             emptied: ask.emptied,
         };
         done(self.change(&ask.volume, Op::SecondBucket(set)).await?)?;
+        if ask.on_demand == Some(true) && volume.second.is_some() {
+            let (ctx, id) = (self.ctx.clone(), VolumeId(volume.id));
+            // It reads all missing segments, which takes longer than a caller waits.
+            spawn_boxed(async move {
+                if let Err(error) = demand::finish_backlog(&ctx, id).await {
+                    tracing::warn!(
+                        volume = volume.name,
+                        ?error,
+                        "the nodes may keep data of the former backlog until you repeat --copy on-demand"
+                    );
+                }
+            });
+        }
         Ok(Response::new(v1::SetBucketResponse {}))
     }
 

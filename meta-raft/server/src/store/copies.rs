@@ -33,6 +33,7 @@ impl State {
         let applied = match known() {
             None => return Ok(Position::START),
             Some((applied, None)) => return Ok(applied),
+            Some((_, Some(copies))) if copies.on_demand => return Ok(Position::START),
             Some((applied, Some(_))) => applied,
         };
         // What is missing is read after the position, and the gaps after that: what came since can only make the answer older,

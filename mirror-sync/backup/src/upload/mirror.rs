@@ -58,14 +58,6 @@ pub(super) fn open(writer: &Writer<'_>) -> Result<v1::MirrorBackup> {
         .ok_or_else(|| Error::local("the backup continues with another checkpoint"))
 }
 
-/// Fails soon after the job's set has ended.
-pub(super) async fn until_ended(writer: &Writer<'_>) -> Result {
-    loop {
-        open(writer)?;
-        tokio::time::sleep(LOOK_EVERY / 10).await;
-    }
-}
-
 /// Fails unless this node leads, and no cluster has been recovered from the bucket.
 pub(super) async fn expect_keeper(term: &Term, job: &Job, bucket: &Bucket) -> Result {
     let epoch = bucket.epoch().await?;

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{BackupLog, BackupPieces, command::Op};
 use meta_server::backup::{Batch, Cursor};
+use prost::Message;
 use tokio::time::Instant;
 
 use super::writer::{Activity, Writer};
-use super::{catalog, pause_or_request};
+use super::{catalog, mirror, pause_or_request};
 use crate::codec::encode_piece;
 use crate::error::{Error, Result};
 use crate::index::{Name, Point};
@@ -30,17 +32,73 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Proxies with writeback normally upload within this time, and a mirror's clients copy.
 pub(super) const DIRTY_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until a file cannot be stored or the log was trimmed.
+/// Entries that may be uploaded.
+struct Read {
+    batch: Batch,
+    /// That of the last one, or the cursor's if there is none.
+    position: Position,
+    /// If they are all that was applied, no later one was committed before this time.
+    at: i64,
+}
+
+impl Read {
+    async fn next(writer: &Writer<'_>, cursor: &mut Cursor) -> Result<Self> {
+        let at = writer.term.source.current_until(writer.job.volume);
+        let batch = cursor.read(BATCH_BYTES).await.map_err(Error::local)?;
+        if writer.job.set.is_some() {
+            mirror::open(writer)?;
+        }
+        let position = cursor.position();
+        Ok(Self {
+            batch,
+            position,
+            at,
+        })
+    }
+
+    /// Adds entries until `due`. Reading them now, and not at the upload, saves them for a set that
+    /// ends meanwhile. After an error, the earlier ones are still to be uploaded.
+    async fn gather(&mut self, writer: &Writer<'_>, cursor: &mut Cursor, due: Instant) -> Result {
+        let size = |it: &Self| {
+            it.batch
+                .entries
+                .iter()
+                .map(Message::encoded_len)
+                .sum::<usize>()
+        };
+        let mut bytes = size(self);
+        while Instant::now() < due && bytes < BATCH_BYTES {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let mut more = Self::next(writer, cursor).await?;
+            bytes += size(&more);
+            self.batch.entries.append(&mut more.batch.entries);
+            (self.batch.digest, self.position, self.at) =
+                (more.batch.digest, more.position, more.at);
+        }
+        Ok(())
+    }
+}
+
+/// Runs until a file cannot be stored, the log was trimmed, or the set has ended.
 pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
     let mut requests = writer.term.source.requests();
     let (mut time, mut was_idle, mut advanced) = (0, false, Instant::now());
-    let every = writer.job.set.map_or(UPLOAD_EVERY, |_| MIRROR_UPLOAD_EVERY);
+    let mut due = Instant::now();
     loop {
-        let read_at = writer.term.source.current_until(writer.job.volume);
         let (began, after) = (Instant::now(), cursor.position());
-        let batch = cursor.read(BATCH_BYTES).await.map_err(Error::local)?;
+        let mut read = Read::next(writer, &mut cursor).await?;
+        let mut gathered = Ok(());
+        if writer.job.set.is_some() && !read.batch.entries.is_empty() {
+            gathered = read.gather(writer, &mut cursor, due).await;
+            due = Instant::now() + MIRROR_UPLOAD_EVERY;
+        }
+        let Read {
+            batch,
+            position,
+            at: read_at,
+        } = read;
         let (is_current, is_empty) = (batch.digest.is_some(), batch.entries.is_empty());
-        if cursor.position().epoch != after.epoch {
+        if position.epoch != after.epoch {
             // The next epoch gets a writer of its own, which begins with a checkpoint.
             return std::future::pending().await;
         }
@@ -55,12 +113,11 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
                     catalog::publish(writer).await?;
                 }
             }
-            let position = cursor.position();
             let last = Point { position, time };
             upload(writer, Name::Log { after, last }, batch).await?;
         }
         if !is_empty || is_current && !was_idle {
-            writer.ship(cursor.position(), if is_current { read_at } else { time });
+            writer.ship(position, if is_current { read_at } else { time });
             writer.progress.succeeded(Activity::Upload);
             writer.needs_upkeep.notify_one();
         } else if is_current {
@@ -71,6 +128,7 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
                 }
             });
         }
+        gathered?;
         if is_current || !is_empty {
             advanced = began;
         } else if advanced.elapsed() > DIRTY_MAX {
@@ -90,7 +148,8 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
             {
                 continue;
             }
-            (false, _) => every.saturating_sub(began.elapsed()),
+            (false, _) if writer.job.set.is_some() => LOOK_EVERY,
+            (false, _) => UPLOAD_EVERY.saturating_sub(began.elapsed()),
         };
         pause_or_request(pause, &mut requests).await;
     }

@@ -232,12 +232,20 @@ impl<'a> Writer<'a> {
         let cursor = self.resume().await?;
         tokio::select! {
             failed = ship::run(self, cursor) => failed,
-            failed = catalog::run(self) => failed,
-            failed = catalog::watch_for_twin(self) => failed,
-            failed = mirror::until_ended(self), if self.job.set.is_some() => failed,
+            failed = self.unless_ended(catalog::run(self)) => failed,
+            failed = self.unless_ended(catalog::watch_for_twin(self)) => failed,
             never = upkeep::run(self) => match never {},
             never = drill::run(self) => match never {},
         }
+    }
+
+    /// The end of a set must not stop the upload of its last entries.
+    async fn unless_ended(&self, task: impl Future<Output = Result>) -> Result {
+        let failed = task.await;
+        if self.progress.has_ended() {
+            return std::future::pending().await;
+        }
+        failed
     }
 
     /// Learns what the previous writer has released and promised, before its catalog is replaced.
@@ -369,7 +377,11 @@ impl<'a> Writer<'a> {
 
     pub(super) async fn write(&self, name: Name, body: &impl prost::Message) -> Result {
         if self.job.set.is_some() {
-            mirror::open(self)?;
+            let backup = self.term.source.node().state.mirror_backup(self.job.volume);
+            // Entries were checked when they were read.
+            if !(matches!(name, Name::Log { .. }) && backup.is_some_and(|it| it.is_on())) {
+                mirror::open(self)?;
+            }
         }
         let bytes = self.archive.write(name, body).await?;
         self.index.lock().0.insert(name, bytes);

@@ -54,6 +54,12 @@ pub(super) async fn run(
         );
     }
     let (part, bucket) = job.open().await?;
+    if part.is_set() && part.uuid.as_ref() != present.storage.as_ref().map(|it| &it.uuid) {
+        return Err(Error::new(format!(
+            "the objects of a mirror's backup are in its replica bucket, which `{name}` does not use"
+        ))
+        .hint("nothing was changed; copy files from `heliofs mount --at` with `heliofs sync -a`, or recover into a new cluster"));
+    }
     let mut present = lookup::find(job.cluster, name).await?;
     let mut survey = job.survey(&present, &part).await;
     // The volume may have moved, or got a fence store, in the history that the cluster lacks.

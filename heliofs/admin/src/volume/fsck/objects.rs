@@ -85,6 +85,7 @@ impl Run<'_> {
             let last = live.last().map_or(after, |segment| segment.id);
             findings.segments += live.len() as u64;
             findings.bytes += live.iter().map(|segment| segment.length).sum::<u64>();
+            self.leave_out_unwanted(&mut live).await?;
             self.exists(&live, &prefixes, after, findings).await?;
             if self.options.level == Level::Data && findings.stopped_at.is_none() {
                 let missing: BTreeSet<u64> = findings.damages.iter().map(|it| it.id).collect();
@@ -92,6 +93,30 @@ impl Run<'_> {
                 self.data(&live, after, findings).await?;
             }
             after = last;
+        }
+        Ok(())
+    }
+
+    /// A replica that copies on demand is not damaged by what it has never copied.
+    async fn leave_out_unwanted(&self, live: &mut Vec<v1::Segment>) -> Result<()> {
+        if self.session.welcome().second.is_none() {
+            return Ok(());
+        }
+        let ids: Vec<_> = live.iter().map(|segment| segment.id).collect();
+        let found = match self.session.demand(&ids, true).await {
+            // Earlier releases copy everything.
+            Err(meta_client::ClientError::Verdict(_)) => return Ok(()),
+            found => found?,
+        };
+        let has = |all: &[u64], it: &v1::Segment| all.binary_search(&it.id).is_ok();
+        live.retain(|it| {
+            !found.on_demand || !has(&found.lacking, it) || has(&found.quarantined, it)
+        });
+        if live.len() < ids.len() {
+            self.progress.note(&format!(
+                "note: the mirror copies on demand; objects that only the source has were not checked: {}",
+                ids.len() - live.len()
+            ));
         }
         Ok(())
     }

@@ -253,6 +253,12 @@ fn describe(info: &BackupInfo) -> Outcome {
     ] {
         output::line(format_args!("{name:<16}{value}"))?;
     }
+    if let Some(until) = info.earlier_sets_until {
+        output::line(format_args!(
+            "the replica bucket keeps earlier moments until {}; `heliofs backup list` shows them",
+            show_local(until)
+        ))?;
+    }
     match info.warning() {
         Some(warning) => output::line(format_args!("warning: {warning}")),
         None => Ok(()),
@@ -296,8 +302,14 @@ pub(super) async fn remove(options: RemoveOptions, json: bool) -> Outcome {
         };
     }
     let volume = &target.volume;
-    if !options.yes && backup::status_of(&target).await?.state != State::Off {
-        let effect = format!("This permanently deletes the backup of {volume}. Its files stay.");
+    let before = backup::status_of(&target).await?;
+    if !options.yes && before.state != State::Off {
+        let too = match before.earlier_sets_until {
+            Some(_) => ", with the earlier moments that it kept as a mirror",
+            None => "",
+        };
+        let effect =
+            format!("This permanently deletes the backup of {volume}{too}. Its files stay.");
         confirm("deleting a backup", &effect, volume)?;
     }
     let info = settings::remove(&target).await?;
