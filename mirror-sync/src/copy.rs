@@ -227,6 +227,10 @@ impl Copier {
                     }
                 }
             }
+            // A task must not download an object that a read has brought meanwhile.
+            while let Some(heard) = news.as_mut().and_then(|it| it.try_recv().ok()) {
+                self.hear(heard);
+            }
             while under_way.len() < self.parallel
                 && let Some(task) = self.next_task(&mut queue)
             {

@@ -29,6 +29,9 @@ const ELSEWHERE_FOR: Duration = Duration::from_secs(30);
 /// Whole objects that reads brought, kept for the next reads of the same: bytes, about.
 const PULLED_BYTES: u64 = 64 << 20;
 
+/// The most such objects, however small they are.
+const PULLED_MAX: usize = 1024;
+
 /// News that wait; more are dropped: the copy is made without them.
 const NEWS_MAX: usize = 1024;
 
@@ -78,13 +81,12 @@ impl Second {
     /// `segment_bytes`: about the length of an object.
     pub(super) fn new(bucket: Bucket, segment_bytes: u64) -> (Self, mpsc::Receiver<CopyNews>) {
         let (news, heard) = mpsc::channel(NEWS_MAX);
-        let kept = (PULLED_BYTES / segment_bytes.max(1)).clamp(1, 1024) as usize;
         let size = |entries: usize| NonZeroUsize::new(entries).expect("at least 1");
         let second = Self {
             state: BucketState::new(Role::Source, &bucket),
             bucket,
             elsewhere: Mutex::new(LruCache::new(size(ELSEWHERE_MAX))),
-            pulled: Mutex::new(LruCache::new(size(kept))),
+            pulled: Mutex::new(LruCache::new(size(PULLED_MAX))),
             news,
             room: Arc::new(Semaphore::new(BROUGHT_BYTES)),
             segment_bytes,
@@ -203,13 +205,15 @@ impl Second {
         self.read_bytes.load(Ordering::Relaxed)
     }
 
-    /// A mount may have written objects that are much larger than the volume's block size.
+    /// Objects count by their size, or many readers of small ones would displace each other's. A
+    /// mount may also have written some that are much larger than the volume's block size.
     fn trim_pulled(&self) {
         let length = |cell: &OnceCell<Bytes>| cell.get().map_or(0, |object| object.len() as u64);
         let mut pulled = self.pulled.lock();
         let mut bytes: u64 = pulled.iter().map(|(_, cell)| length(cell)).sum();
+        let usual = (PULLED_BYTES / self.segment_bytes.max(1)).max(1) as usize;
         // Objects are a little longer than their data, so the usual ones stay below twice the limit.
-        while bytes > 2 * PULLED_BYTES
+        while (bytes > 2 * PULLED_BYTES || bytes > PULLED_BYTES && pulled.len() > usual)
             && let Some((_, oldest)) = pulled.pop_lru()
         {
             bytes = bytes.saturating_sub(length(&oldest));

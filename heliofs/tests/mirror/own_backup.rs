@@ -358,6 +358,7 @@ fn the_backup_outlives_a_promotion_a_failback_and_its_cluster() {
     assert_eq!(status(&sites.mirror)["state"], "expiring");
     copy_all(&sites.mirror);
     on(&sites.mirror, "gc", &["--delete"]).success();
+    expect_restorable(&sites, &moments[..1]);
     on(&sites.mirror, "backup create", &[]).success();
     assert_eq!(status(&sites.mirror)["retention_seconds"], 30 * 86_400);
     expect_restorable(&sites, &moments);

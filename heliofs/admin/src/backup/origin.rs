@@ -12,6 +12,7 @@ use heliofs_backup::replay::Reader;
 use heliofs_backup::{Archive, Replica, sets};
 use heliofs_proto::ids::{Epoch, Position};
 use heliofs_proto::limits::TIME_AHEAD_MAX;
+use heliofs_proto::lineage::Relation;
 use heliofs_proto::v1::{self, BackupSecrets, StorageConfig};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -264,6 +265,13 @@ impl Found {
         let sealed = secrets.as_ref().and_then(|it| it.volume.clone());
         let mut volume = sealed.unwrap_or_else(|| part.contents.volume());
         volume.prefix = prefix.to_owned();
+        // A rebuilt mirror gives the bucket that it inherits a marker of its own.
+        if let (Some(storage), Some(marked)) = (&mut volume.storage, &part.uuid)
+            && part.is_set()
+            && Relation::of(marked, &storage.uuid) == Relation::Data
+        {
+            storage.uuid.clone_from(marked);
+        }
         let is_own = !part.contents.catalog.separate_bucket;
         for (storage, is_named) in [(&mut volume.storage, is_own), (&mut volume.second, false)] {
             let Some(storage) = storage else { continue };
