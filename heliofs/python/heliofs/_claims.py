@@ -1,31 +1,49 @@
-"""Keeps a dropped file from undoing what the program has done to its path since it was opened.
+"""Keeps the unclosed files of this process from undoing its other writes to the same path.
 
 Python may free a file long after the program has forgotten it, as when a saved exception refers to
-the attempt that failed.
+the attempt that failed. A replacement is also a new inode, so it lacks whatever is appended to the
+former file after the replacement was opened.
 """
 
 from __future__ import annotations
 
+import errno
 import itertools
+import os
 from typing import ClassVar
 
 
 class Claim:
-    """The right of an unclosed file to be stored when it is dropped."""
+    """The right of an unclosed file to change its path."""
 
     _all: ClassVar[set[Claim]] = set()
     _numbers = itertools.count()
 
-    def __init__(self, path: str) -> None:
-        self._path = path
+    def __init__(self, path: str, is_append: bool) -> None:
+        self._path = os.path.normpath(path)
+        self._is_append = is_append
         self._number = next(self._numbers)
+        self._is_stale = False
         # Whether anything has been written to the file.
         self.has_data = False
+        # Of two threads, at least one sees the other's claim.
         self._all.add(self)
+        for other in self._at(path):
+            if other._is_append and not is_append:
+                other._is_stale = True
+            elif is_append and not other._is_append:
+                self.release()
+                message = "this process is still replacing the file; close it before you append"
+                raise OSError(errno.EBUSY, message, path)
 
     @property
     def is_valid(self) -> bool:
         return self in self._all
+
+    def check_write(self) -> None:
+        if self._is_stale:
+            message = "this process has begun to replace the file; open it again to append"
+            raise OSError(errno.ESTALE, message, self._path)
 
     def release(self) -> None:
         self._all.discard(self)
@@ -33,12 +51,42 @@ class Claim:
     def supersede_earlier(self) -> None:
         """Its file has been stored."""
         for other in self._all.copy():
-            if other._path == self._path and other._number < self._number:
-                other.release()
+            if other._path == self._path and (other._is_append or other._number < self._number):
+                other._supersede()
+
+    def _supersede(self) -> None:
+        self._is_stale = self._is_append
+        self.release()
 
     @classmethod
-    def supersede(cls, path: str) -> None:
-        """The path has been replaced or removed, with all below it."""
-        for claim in cls._all.copy():
-            if f"{claim._path}/".startswith(f"{path}/"):
+    def note_overwrite(cls, path: str) -> None:
+        """The file gets new content. A local append would continue after that, and ours cannot."""
+        for claim in cls._at(path):
+            claim._supersede()
+
+    @classmethod
+    def note_removal(cls, path: str) -> None:
+        """The path is removed, or is the target of a move, with all below it."""
+        for claim in cls._below(path):
+            claim.release()
+
+    @classmethod
+    def note_move(cls, source: str) -> None:
+        """Appends follow their inode, so a new file at `source` does not concern them."""
+        for claim in cls._below(source):
+            if claim._is_append:
                 claim.release()
+
+    @classmethod
+    def _at(cls, path: str) -> list[Claim]:
+        path = os.path.normpath(path)
+        return [it for it in cls._all.copy() if it._path == path]
+
+    @classmethod
+    def _below(cls, path: str) -> list[Claim]:
+        prefix = os.path.normpath(path) + "/"
+        return [it for it in cls._all.copy() if f"{it._path}/".startswith(prefix)]
+
+
+# A child never learns that its parent has closed a file.
+os.register_at_fork(after_in_child=Claim._all.clear)

@@ -4,6 +4,7 @@ fsspec creates a file system object for each thread. They share one client for e
 of options, because a client has a session and buffers.
 """
 
+import gc
 import importlib
 import multiprocessing
 import os
@@ -11,6 +12,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from multiprocessing import util
 
 from ._files import Writer
@@ -45,8 +47,11 @@ class Clients:
             return
         # Python 3.11 joins a worker's threads only after its finalizers.
         threading._shutdown()  # type: ignore[attr-defined]
-        # The exit handlers of a spawned worker are still to come.
-        if not Writer.any_is_open():
+        if Writer.unpublished_paths():
+            # Exit handlers may still close these files, and the end of `sys.exit` may drop them.
+            # No hook runs after that. A spawned worker does not call `_exit`, and is finalized.
+            os._exit = partial(_exit_forked_worker, os._exit)  # type: ignore[assignment]
+        else:
             self._open.clear()
             end_sessions()
 
@@ -63,6 +68,19 @@ class Clients:
             for key in list(self._open):
                 if options in (None, key[1]) and (client := self._open.pop(key, None)):
                     closing.callback(client.close)
+
+
+def _exit_forked_worker(exit_now: Callable[[int], object], status: int) -> None:
+    """Does for unclosed files what the finalization of the interpreter would do."""
+    try:
+        if status == 0:
+            gc.collect()
+        for path in Writer.unpublished_paths():
+            message = f"helio://{path} was never closed, so its unflushed writes are discarded"
+            print(message, file=sys.stderr, flush=True)
+        end_sessions()
+    finally:
+        exit_now(status)
 
 
 def _before_threads_are_joined() -> None:

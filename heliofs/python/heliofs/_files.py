@@ -13,6 +13,7 @@ import weakref
 from typing import IO, TYPE_CHECKING, Any, ClassVar
 
 from ._claims import Claim
+from ._exceptions import KnownException
 from ._native import OnDrop, Sink, Source
 
 if TYPE_CHECKING:
@@ -96,7 +97,7 @@ def _reopen(fs: Any, path: str, ino: int, position: int) -> Reader:
 
 
 class Dropped:
-    """A file that was dropped without `close`. `rest` is its buffer, or None after a failed write."""
+    """A file that was dropped without `close`. `rest` is its buffer, or None to discard it."""
 
     # The program is ending because of Ctrl-C.
     is_interrupted = False
@@ -160,7 +161,13 @@ class Writer(io.RawIOBase):
     _dropped_type = Dropped
 
     def __init__(
-        self, path: str, mode: str, sink: Sink, autocommit: bool, discard_dropped: bool = False
+        self,
+        path: str,
+        mode: str,
+        sink: Sink,
+        claim: Claim,
+        autocommit: bool,
+        discard_dropped: bool,
     ) -> None:
         self.path = path
         self.mode = mode
@@ -171,13 +178,12 @@ class Writer(io.RawIOBase):
         self._lock = threading.RLock()
         self._process = os.getpid()
         # A handler of an exception may itself save a file.
-        self._exception_at_open = sys.exception()
+        self._exception_at_open = KnownException(sys.exception())
         # An interactive interpreter goes on after an uncaught exception.
-        self._uncaught_at_open = _uncaught()
+        self._uncaught_at_open = KnownException(_uncaught())
         self._is_incomplete = False
-        self._claim = Claim(path)
-        if discard_dropped or not autocommit:
-            self._claim.release()
+        self._claim = claim
+        self._needs_close = mode != "ab" and (discard_dropped or not autocommit)
         self._on_drop: OnDrop | None = None
         self._is_wrapper_dropped = False
         self._all.add(self)
@@ -187,12 +193,14 @@ class Writer(io.RawIOBase):
         """Python forgets an uncaught exception before it drops the remaining files."""
         Dropped.is_interrupted = isinstance(_uncaught(), KeyboardInterrupt)
         for file in list(cls._all):
-            if _uncaught() is not file._uncaught_at_open:
+            if file._uncaught_at_open.is_other(_uncaught()):
                 file._claim.release()
 
     @classmethod
-    def any_is_open(cls) -> bool:
-        return any(not it.closed and it._process == os.getpid() for it in list(cls._all))
+    def unpublished_paths(cls) -> list[str]:
+        """The files of this process that are open, or that wait for their transaction."""
+        files = list(cls._all)
+        return [it.path for it in files if it._sink is not None and it._process == os.getpid()]
 
     def _locked(self) -> threading.RLock:
         if self._process != self._getpid():
@@ -204,6 +212,7 @@ class Writer(io.RawIOBase):
         if self._sink is None:
             raise ValueError("I/O operation on closed file")
         if self._is_incomplete:
+            self._claim.check_write()
             message = "an earlier write failed or was interrupted; write the file again"
             raise OSError(errno.EIO, message, self.path)
         return self._sink
@@ -223,6 +232,8 @@ class Writer(io.RawIOBase):
                 raise ValueError("I/O operation on closed file")
             sink = self._usable()
             self._is_incomplete = True
+            # The finalizer of a text wrapper hides this error, but an incomplete file is reported.
+            self._claim.check_write()
             if len(self._buffer) + len(view) >= self._piece:
                 self._drain(sink)
             if len(view) < self._piece:
@@ -256,7 +267,7 @@ class Writer(io.RawIOBase):
     def _exception(self) -> BaseException | None:
         """The exception that is being handled, if it was raised after the file was opened."""
         exception = self._handled_exception()
-        return None if exception is self._exception_at_open else exception
+        return exception if self._exception_at_open.is_other(exception) else None
 
     def _is_interrupted(self) -> bool:
         return isinstance(self._exception(), KeyboardInterrupt)
@@ -281,7 +292,6 @@ class Writer(io.RawIOBase):
             self._sink.settle()
         self._sink = None
         self._claim.release()
-        self._exception_at_open = self._uncaught_at_open = None
         if self._on_drop is not None:
             self._on_drop.cancel()
         super().close()
@@ -301,8 +311,12 @@ class Writer(io.RawIOBase):
             if isinstance(exception, SILENT_EXCEPTIONS):
                 _warn(self.path, f"was closed during {exception!r}, so its writes are discarded")
             exception.add_note(f"The writes to helio://{self.path} were discarded.")
-            # Returning would tell a caller who handles the exception that the file is stored.
-            raise exception
+            try:
+                # Returning would tell a caller who handles the exception that the file is stored.
+                raise exception
+            finally:
+                # A cycle through this frame would keep the callers' other files from being dropped.
+                del exception
         elif self._autocommit:
             self.commit()
         else:
@@ -326,13 +340,14 @@ class Writer(io.RawIOBase):
             return
         if self._exception() is not None:
             self._claim.release()
-        rest = None if self._is_incomplete else self._buffer
+        rest = None if self._is_incomplete or self._needs_close else self._buffer
         dropped = self._dropped_type(self.path, self.mode, self._sink, self._claim, rest)
         self._on_drop = dropped.when_freed()
 
 
-def _uncaught() -> object:
-    return getattr(sys, "last_value", None)
+def _uncaught() -> BaseException | None:
+    value = getattr(sys, "last_value", None)
+    return value if isinstance(value, BaseException) else None
 
 
 def _flush_promptly(path: str, sink: Sink, rest: bytearray) -> bool:

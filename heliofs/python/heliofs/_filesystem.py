@@ -22,7 +22,7 @@ from ._move import Place, copy_file, move
 from ._native import Volume
 from ._settings import Options, check, client_key, resolve
 from ._transaction import Transaction, reject_nesting
-from ._tree import Info, Walk, check_depth, raise_unless_missing, unless_missing
+from ._tree import Info, Walk, check_depth, is_missing, unless_missing
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -59,9 +59,14 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         client = CLIENTS.get(volume, self._key, lambda: self._connect(volume))
         return Place(client, "/" + "/".join(parts[count:]))
 
-    def _locate_to_replace(self, path: str) -> Place:
-        """Like `_locate`, for a path whose earlier, unclosed files must not be stored any more."""
-        Claim.supersede(self._strip_protocol(path))
+    def _locate_to_overwrite(self, path: str) -> Place:
+        """Like `_locate`, for a file whose earlier, unclosed writers must not change it any more."""
+        Claim.note_overwrite(self._strip_protocol(path))
+        return self._locate(path)
+
+    def _locate_to_remove(self, path: str) -> Place:
+        """Like `_locate`, for a tree whose earlier, unclosed files must not be stored any more."""
+        Claim.note_removal(self._strip_protocol(path))
         return self._locate(path)
 
     def _connect(self, volume: str) -> Volume:
@@ -147,13 +152,10 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> Iterator[tuple[str, Any, Any]]:
         """Like `os.walk`. By default it raises every error except that of a missing directory."""
 
-        def handle(error: OSError) -> None:
+        def handle(error: OSError) -> bool:
             if callable(on_error):
                 on_error(error)
-            elif on_error is None:
-                raise_unless_missing(error)
-            elif on_error == "raise":
-                raise error
+            return is_missing(error) if on_error is None else on_error != "raise"
 
         check_depth(maxdepth)
         walk = Walk(self, topdown, follow_links, handle)
@@ -198,7 +200,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         client.remove_dir(inner)
 
     def rm_file(self, path: str) -> None:
-        client, inner = self._locate_to_replace(path)
+        client, inner = self._locate_to_remove(path)
         client.remove_file(inner)
 
     def rm(
@@ -212,7 +214,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         for each in reversed(paths):
             if not links.isdisjoint(_ancestors(each)):
                 continue
-            client, inner = self._locate_to_replace(each)
+            client, inner = self._locate_to_remove(each)
             if not recursive or client.lstat(inner)["type"] != "directory":
                 client.remove_file(inner)
             elif maxdepth is None:
@@ -284,7 +286,8 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         old = self._locate(source)
         # Without a source, the target's parents must not be created.
         if old.client.lstat(old.path)["type"] != "directory" or maxdepth is None:
-            move(old, self._locate_to_replace(target))
+            move(old, self._locate_to_remove(target))
+            Claim.note_move(source)
             return
         found = self.find(source, maxdepth, withdirs=True, detail=True, follow_links=False)
         for name, info in found.items():
@@ -305,7 +308,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 with self.open(path2, "wb") as file:
                     self.get_file(path1, file)
             else:
-                copy_file(source, self._locate_to_replace(path2))
+                copy_file(source, self._locate_to_overwrite(path2))
         except FileNotFoundError as error:
             if not self.exists(path1):
                 raise
@@ -382,18 +385,22 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.transaction.check_process()
         if mode == "xb" and self.lexists(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
-        sink = client.append(inner) if mode == "ab" else client.replace(inner)
-        return Writer(path, mode, sink, autocommit, self._options.get("discard_dropped", False))
+        discard_dropped = self._options.get("discard_dropped", False)
+        claim = Claim(path, is_append=mode == "ab")
+        try:
+            sink = client.append(inner) if mode == "ab" else client.replace(inner)
+            return Writer(path, mode, sink, claim, autocommit, discard_dropped)
+        except BaseException:
+            claim.release()
+            raise
 
     def cat_file(
         self, path: str, start: int | None = None, end: int | None = None, **kwargs: Any
     ) -> bytes:
         """Reads a file, or its slice `[start:end]`."""
         client, inner = self._locate(path)
-        [result] = client.read([(inner, start, end)])
-        if isinstance(result, OSError):
-            raise result
-        return result
+        [data] = _raise_first_error(client.read([(inner, start, end)]))
+        return data
 
     def cat_ranges(
         self,
@@ -417,9 +424,10 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
             batches[client][index] = (inner, start, end)
         results: list[bytes | OSError] = [b""] * len(paths)
         for client, batch in batches.items():
-            for index, result in zip(batch, client.read(list(batch.values())), strict=True):
-                if on_error == "raise" and isinstance(result, OSError):
-                    raise result
+            read = client.read(list(batch.values()))
+            if on_error == "raise":
+                _raise_first_error(read)
+            for index, result in zip(batch, read, strict=True):
                 results[index] = result
         return results
 
@@ -465,13 +473,18 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 with self.open(name, _file_mode(mode)) as file:
                     file.write(data)
             else:
-                locate = self._locate if mode == "create" else self._locate_to_replace
+                locate = self._locate if mode == "create" else self._locate_to_overwrite
                 client, inner = locate(name)
                 batches[client].append(
                     (inner, data if isinstance(data, bytes) else bytes(memoryview(data)))
                 )
         for client, files in batches.items():
             client.write(files, _file_mode(mode) == "xb")
+        if mode == "create" and not self._intrans:
+            # Only now is it known that they were missing. `touch` leaves no data to protect.
+            for name, data in path.items():
+                if memoryview(data).nbytes:
+                    Claim.note_overwrite(self._strip_protocol(name))
 
     def start_transaction(self) -> Transaction:
         reject_nesting(self)
@@ -492,6 +505,14 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def disconnect(self) -> None:
         """Ends this process's sessions with these options, which makes their open files unusable."""
         CLIENTS.close(self._key)
+
+
+def _raise_first_error(results: list[bytes | OSError]) -> list[bytes]:
+    """No variable may keep the error, or a cycle would keep the callers' files from being dropped."""
+    for index in range(len(results)):
+        if isinstance(results[index], OSError):
+            raise cast("OSError", results.pop(index))
+    return cast("list[bytes]", results)
 
 
 def _file_mode(mode: str) -> str:

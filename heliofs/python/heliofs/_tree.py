@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -14,22 +13,23 @@ if TYPE_CHECKING:
 Info = dict[str, Any]
 
 
-def raise_unless_missing(error: OSError) -> None:
+def is_missing(error: OSError) -> bool:
     """Only these errors mean that nothing is there.
 
     fsspec's defaults take any error for that, so an outage would look like a missing checkpoint or
     a smaller dataset.
     """
-    if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG):
-        raise error
+    return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
 
 
-@contextmanager
-def unless_missing() -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise_unless_missing(error)
+class unless_missing:
+    """Suppresses those errors. Raising the others again would put them into a reference cycle."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return isinstance(error, OSError) and is_missing(error)
 
 
 def check_depth(maxdepth: int | None) -> None:
@@ -45,12 +45,13 @@ class Walk:
         fs: HelioFileSystem,
         topdown: bool,
         follow_links: bool,
-        on_error: Callable[[OSError], object],
+        handle: Callable[[OSError], bool],
     ) -> None:
         self._fs = fs
         self._topdown = topdown
         self._follow_links = follow_links
-        self._on_error = on_error
+        # Returns whether the walk goes on.
+        self._handle = handle
 
     def levels(
         self, path: str, maxdepth: int | None, detail: bool, above: frozenset[int] = frozenset()
@@ -61,7 +62,8 @@ class Walk:
                 above |= {self._fs.info(path)["ino"]}
             directories, files = self._list(path, above)
         except OSError as error:
-            self._on_error(error)
+            if not self._handle(error):
+                raise
             return
         level = (path, directories, files) if detail else (path, list(directories), list(files))
         if self._topdown:

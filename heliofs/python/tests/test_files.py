@@ -1,12 +1,15 @@
 """Reading, and publishing files atomically."""
 
+import dataclasses
 import errno
+import gc
 import os
 import pickle
 import re
 import signal
 import threading
 import warnings
+from contextlib import suppress
 
 import fsspec
 import pytest
@@ -95,6 +98,153 @@ def test_an_append_is_stored_by_flush_and_by_the_garbage_collector(fs, other, ro
     file.write("second")
     del file
     assert other.cat(f"{root}/log") == b"first\nsecond"
+
+
+@pytest.mark.parametrize("mode", ["w", "x"])
+@pytest.mark.parametrize("name", ["log", "./log", "/log"])
+def test_an_append_is_rejected_until_the_replacement_is_published(fs, other, root, mode, name):
+    header = fs.open(f"{root}/log", mode)
+    header.write("header,")
+    for client in (fs, other):
+        with pytest.raises(OSError, match="close it before you append") as caught:
+            client.open(f"{root}/{name}", "a")
+        assert caught.value.errno == errno.EBUSY
+    assert fs.ls(root) == []
+    del header
+    with fs.open(f"{root}/{name}", "a") as rows:
+        rows.write("row")
+    assert other.cat(f"{root}/log") == b"header,row"
+
+
+def test_a_file_that_needs_close_rejects_appends_too(fs, root):
+    strict = type(fs)(discard_dropped=True)
+    with strict.open(f"{root}/log", "w"), pytest.raises(OSError, match="before you append"):
+        strict.open(f"{root}/log", "a")
+
+
+def test_a_failed_open_and_a_parents_file_do_not_block_appends(fs, root):
+    with pytest.raises(OSError):
+        type(fs)(read_only=True).open(f"{root}/log", "w")
+    fs.open(f"{root}/log", "a").close()
+    closed, tell_closed = os.pipe()
+    with fs.open(f"{root}/log", "w") as header:
+        header.write("header,")
+        if not (child := os.fork()):
+            try:
+                os.read(closed, 1)
+                with fs.open(f"{root}/log", "a") as rows:
+                    rows.write("row")
+                fs.disconnect()
+            finally:
+                os._exit(0)
+    os.write(tell_closed, b".")
+    os.waitpid(child, 0)
+    os.close(closed)
+    os.close(tell_closed)
+    assert fs.cat(f"{root}/log") == b"header,row"
+
+
+@pytest.mark.parametrize(
+    "replace",
+    [
+        lambda fs, path: fs.open(path, "wb"),
+        lambda fs, path: fs.write_text(path, "new"),
+        lambda fs, path: fs.pipe(path, b"new"),
+        lambda fs, path: fs.cp_file(f"{path}-new", path),
+    ],
+)
+def test_an_append_does_not_write_to_a_file_that_is_being_replaced(fs, root, replace):
+    fs.pipe(f"{root}/log-new", b"new")
+    with pytest.raises(OSError) as caught, fs.open(f"{root}/log", "a") as rows:
+        replacement = replace(fs, f"{root}/log")
+        rows.write("row")
+    assert caught.value.errno == errno.ESTALE
+    if hasattr(replacement, "close"):
+        replacement.close()
+
+
+def test_closing_a_superseded_file_ends_a_later_append(fs, root):
+    superseded = fs.open(f"{root}/log", "wb")
+    fs.pipe(f"{root}/log", b"new")
+    with pytest.raises(OSError, match="open it again"), fs.open(f"{root}/log", "ab") as rows:
+        superseded.close()
+        rows.write(b"row")
+
+
+def test_an_append_follows_its_file_when_that_is_rotated(fs, root):
+    with fs.open(f"{root}/log", "a") as rows:
+        fs.touch(f"{root}/log", truncate=False)
+        fs.mv(f"{root}/log", f"{root}/log.1")
+        fs.write_text(f"{root}/log", "new")
+        rows.write("row")
+    assert fs.cat(root, recursive=True) == {f"{root}/log": b"new", f"{root}/log.1": b"row"}
+
+
+def fail_in_a_with_block(fs, root):
+    with fs.open(f"{root}/discarded", "w"):
+        raise OSError
+
+
+FAILING_CALLS = {
+    "cat": lambda fs, root: fs.cat(f"{root}/missing"),
+    "cat of several": lambda fs, root: fs.cat([f"{root}/missing", f"{root}/missing2"]),
+    "cat that omits": lambda fs, root: fs.cat([f"{root}/missing"], on_error="omit"),
+    "mapping": lambda fs, root: fs.get_mapper(root).get("missing"),
+    "open": lambda fs, root: fs.open(f"{root}/missing"),
+    "exists": lambda fs, root: fs.exists(f"{root}/missing"),
+    "invalid name": lambda fs, root: fs.exists(f"{root}/\0"),
+    "find": lambda fs, root: fs.find(f"{root}/missing"),
+    "find without a volume": lambda fs, root: fs.find("host"),
+    "walk": lambda fs, root: list(fs.walk(f"{root}/missing", on_error="raise")),
+    "copy": lambda fs, root: fs.copy(f"{root}/missing", f"{root}/copy"),
+    "mv": lambda fs, root: fs.mv(f"{root}/missing", f"{root}/moved"),
+    "rm": lambda fs, root: fs.rm(f"{root}/missing"),
+    "makedirs": lambda fs, root: fs.makedirs(root),
+    "close": fail_in_a_with_block,
+}
+
+
+@pytest.mark.parametrize("name", FAILING_CALLS)
+def test_a_failed_call_does_not_keep_its_callers_file_from_being_dropped(fs, root, name):
+    def save():
+        with suppress(OSError):
+            FAILING_CALLS[name](fs, root)
+        file = fs.open(f"{root}/a", "w")
+        file.write("new")
+
+    gc.disable()
+    try:
+        save()
+        assert fs.cat(f"{root}/a") == b"new"
+    finally:
+        gc.enable()
+
+
+def test_a_new_exception_is_not_taken_for_the_one_at_open(fs, root):
+    # The second exception usually gets the address of the first.
+    try:
+        raise KeyError
+    except KeyError:
+        file = fs.open(f"{root}/a", "w")
+    with pytest.raises(KeyError), file:
+        raise KeyError
+    assert fs.ls(root) == []
+
+
+@dataclasses.dataclass(frozen=True)
+class FrozenError(Exception):
+    code: int
+
+
+def test_a_file_that_a_handler_opens_leaves_the_exception_as_it_was(fs, root):
+    try:
+        raise FrozenError(7)
+    except FrozenError as error:
+        with fs.open(f"{root}/a", "wb") as outer, fs.open(f"{root}/b", "wb"):
+            pickle.dump(vars(error), outer)
+        assert error.code == 7
+    saved = pickle.loads(fs.cat(f"{root}/a"))
+    assert (type(saved), saved) == (dict, {"code": 7})
 
 
 def test_a_handler_of_ctrl_c_can_still_flush_an_append(fs, other, root):

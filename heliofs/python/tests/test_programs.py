@@ -51,6 +51,17 @@ STORING = {
     "successful exit": (None, 'f = fs.open(url, "w"); f.write("new"); sys.exit(0)'),
     "cycle": (None, 'c = [fs.open(url, "w")]; c[0].write("new"); c.append(c); del c; gc.collect()'),
     "in a handler": (None, 'try: 1 / 0\nexcept Exception: fs.open(url, "w").write("new")'),
+    "variable in a handler": (
+        None,
+        """
+        def save():
+            try: 1 / 0
+            except Exception as error:
+                error.reason = error.__traceback__
+                f = fs.open(url, "w"); f.write("new")
+        gc.disable(); save(); fs.cat(url)
+        """,
+    ),
     "after an earlier error": (
         None,
         'sys.last_value = ValueError(); f = fs.open(url, "w"); f.write("new")',
@@ -105,6 +116,13 @@ FAILING = {
     "retried with pipe": RETRY.format('fs.pipe(url, b"old")'),
     "retried with mv": RETRY.format('fs.mv(url + "2", url)'),
     "retried with copy": RETRY.format('fs.copy(url + "2", url)'),
+    "retried by another spelling": RETRY.format('fs.pipe(url[:-1] + "./a", b"old")'),
+    "retried with create": "fs.rm(url)"
+    + textwrap.dedent(RETRY.format('fs.pipe(url, b"old", "create")')),
+    "retried with an append": RETRY.format(
+        'fs.pipe(url, b"o"); g = fs.open(url, "a"); g.write("ld"); g.close()'
+    ),
+    "appended to a replaced file": 'f = fs.open(url, "a"); fs.pipe(url, b"old"); f.write("row")',
     "removed": RETRY.format("fs.rm(url)") + 'fs.pipe(url, b"old", "create")',
     "gzip": 'with gzip.open(fs.open(url, "wb"), "wb") as f: f.write(b"half"); 1 / 0',
     "exit": 'with gzip.open(fs.open(url, "wb"), "wb") as f: f.write(b"half"); sys.exit()',
@@ -181,6 +199,31 @@ def test_an_option_discards_every_dropped_file_and_says_so(fs, root, name):
     errors = process.communicate(timeout=PATIENCE)[1]
     assert fs.cat(f"{root}/a") == b"old"
     assert "discarded" in errors
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+@pytest.mark.parametrize("end", ["return", "sys.exit(0)"])
+def test_a_worker_stores_or_reports_each_unclosed_file(fs, root, tmp_path, method, end):
+    program = f"""
+        import fsspec, gc, multiprocessing, sys
+        def work(url):
+            gc.disable()
+            fs = fsspec.filesystem("helio")
+            cycle = [fs.open(url + "/cycle", "w")]; cycle[0].write("new"); cycle.append(cycle)
+            local = fs.open(url + "/local", "w"); local.write("new")
+            fsspec.kept = fs.open(url + "/global", "w"); fsspec.kept.write("new")
+            {end}
+        if __name__ == "__main__":
+            worker = multiprocessing.get_context("{method}").Process(target=work, args=sys.argv[1:])
+            worker.start(); worker.join(); sys.exit(worker.exitcode)
+        """
+    (tmp_path / "program.py").write_text(textwrap.dedent(program))
+    command = [sys.executable, tmp_path / "program.py", root]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=True)
+    stored = ["cycle", "local", "global"] if method == "spawn" else ["cycle", "local"]
+    assert fs.cat(root, recursive=True) == {f"{root}/{name}": b"new" for name in stored}
+    lost = f"helio://{root}/global was never closed, so its unflushed writes are discarded\n"
+    assert ended.stderr == ("" if method == "spawn" else lost)
 
 
 def test_a_file_that_is_dropped_after_a_failed_write_is_discarded(fs, cluster):
