@@ -8,6 +8,7 @@
 mod access;
 mod checkpoint;
 mod copy;
+mod detours;
 mod files;
 mod filter;
 mod marker;
@@ -343,10 +344,9 @@ impl Job {
             limit: RateLimit::new(options.bytes_per_second),
             check_new: options.check_new,
             cautions,
-            rules: options.rules.clone(),
+            rules: options.rules,
         };
         let work = Work {
-            rules: options.rules,
             threads: options.concurrency,
             limit: options.limit,
             dry_run: options.dry_run,
@@ -366,7 +366,14 @@ impl Job {
 
 /// What a checkpoint belongs to.
 fn state(from: &Endpoint, to: &Endpoint, options: &Options) -> State {
+    let is_relative = |it: &Endpoint| {
+        let path = it.url.strip_prefix("file://").unwrap_or(&it.url);
+        !path.contains("://") && !path.starts_with('/')
+    };
+    let directory = std::env::current_dir().ok();
+    let directory = directory.filter(|_| is_relative(from) || is_relative(to));
     State {
+        directory: directory.map(|it| it.to_string_lossy().into_owned()),
         format: 1,
         source: from.url.clone(),
         destination: to.url.clone(),
@@ -455,7 +462,6 @@ async fn single_plan(source: &Place, destination: &Place) -> Result<Plan> {
 
 /// A run.
 struct Work {
-    rules: Rules,
     threads: usize,
     limit: Option<u64>,
     dry_run: bool,
@@ -485,7 +491,6 @@ impl Work {
         save.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut planning = true;
         let Self {
-            rules,
             threads,
             limit,
             dry_run,
@@ -539,7 +544,10 @@ impl Work {
                         }
                         Ok(Some(pair)) => pair,
                     };
-                    let step = rules.decide(&pair);
+                    let step = match copier.decide(&pair).await {
+                        Ok(step) => step,
+                        Err(failure) => break Err(failure),
+                    };
                     let is_new = matches!(pair, Pair::Source(_));
                     let (object, at_source) = match pair {
                         Pair::Source(object) | Pair::Both(object, _) => (object, true),
@@ -694,6 +702,108 @@ mod tests {
             assert_eq!(report.summary.failed, 1);
             assert!(from.exists());
             assert_eq!(fs::read_dir(to).unwrap().count(), 1);
+        }
+    }
+
+    /// Writes the files and the links (`-> TARGET`), and syncs `from` to `to`. Returns the failures.
+    async fn sync(root: &Path, entries: &[(&str, &str)], rules: Rules) -> u64 {
+        for (name, content) in entries {
+            let path = root.join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            match content.strip_prefix("-> ") {
+                Some(target) => std::os::unix::fs::symlink(target, path).unwrap(),
+                None => fs::write(path, content).unwrap(),
+            }
+        }
+        let options = Options {
+            rules,
+            ..Options::default()
+        };
+        let job = prepare(root, options).await.unwrap();
+        let cancel = CancellationToken::new();
+        job.run(Arc::new(Silent), |_, _| Ok(()), &cancel)
+            .await
+            .summary
+            .failed
+    }
+
+    #[tokio::test]
+    async fn links_in_the_destination_never_make_two_keys_one_file() {
+        let root = tempfile::tempdir().unwrap();
+        let read = |name| fs::read_to_string(root.path().join(name)).unwrap();
+        let entries = [
+            ("from/v1/f", "one"),
+            ("from/work/f", "another"),
+            ("to/v1/f", "one"),
+            ("to/work", "-> v1"),
+            ("from/a/f", "a"),
+            ("from/b/f", "b"),
+            ("disk/other", ""),
+            ("to/a", "-> ../disk"),
+            ("to/b", "-> ../disk"),
+            ("from/latest", "same"),
+            ("to/old", "same"),
+            ("to/latest", "-> old"),
+        ];
+        let rules = Rules {
+            delete_dst: true,
+            ..Rules::default()
+        };
+        assert_eq!(sync(root.path(), &entries, rules).await, 2);
+        assert_eq!([read("to/v1/f"), read("to/latest")], ["one", "same"]);
+    }
+
+    #[tokio::test]
+    async fn a_file_replaces_a_directory_once_that_has_no_files() {
+        let root = tempfile::tempdir().unwrap();
+        let entries = [("from/out", "whole"), ("to/out/year/part", "old")];
+        assert_eq!(sync(root.path(), &entries, Rules::default()).await, 1);
+        fs::remove_file(root.path().join("to/out/year/part")).unwrap();
+        assert_eq!(sync(root.path(), &[], Rules::default()).await, 0);
+        assert_eq!(fs::read(root.path().join("to/out")).unwrap(), b"whole");
+    }
+
+    #[tokio::test]
+    async fn an_update_between_files_sees_a_change_within_one_second() {
+        let root = tempfile::tempdir().unwrap();
+        for (name, content, millis) in [("to", "1", 1100), ("from", "2", 1200)] {
+            let path = root.path().join(name).join("step");
+            fs::create_dir(root.path().join(name)).unwrap();
+            fs::write(&path, content).unwrap();
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(millis);
+            fs::File::open(path).unwrap().set_modified(time).unwrap();
+        }
+        let rules = Rules {
+            update: true,
+            ..Rules::default()
+        };
+        assert_eq!(sync(root.path(), &[], rules).await, 0);
+        assert_eq!(fs::read(root.path().join("to/step")).unwrap(), b"2");
+    }
+
+    #[test]
+    fn a_checkpoint_with_relative_paths_belongs_to_its_working_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let end = Endpoint {
+            url: "data".to_owned(),
+            ..Endpoint::default()
+        };
+        let here = state(&end, &end, &Options::default());
+        for (directory, is_accepted) in [
+            (here.directory.clone(), true),
+            (Some("/else".to_owned()), false),
+            (None, true),
+        ] {
+            let path = tempfile::tempdir_in(&root).unwrap().keep().join("state");
+            Checkpoint::open(
+                &path,
+                State {
+                    directory,
+                    ..here.clone()
+                },
+            )
+            .unwrap();
+            assert_eq!(Checkpoint::open(&path, here.clone()).is_ok(), is_accepted);
         }
     }
 

@@ -17,6 +17,9 @@ pub(crate) struct State {
     pub(crate) format: u32,
     pub(crate) source: String,
     pub(crate) destination: String,
+    /// The working directory, if an end is a relative path. Releases up to 0.4.0 did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<String>,
     pub(crate) rules: Rules,
     /// (include, pattern)
     pub(crate) filters: Vec<(bool, String)>,
@@ -57,11 +60,12 @@ impl Checkpoint {
             })?;
         let same = State {
             done: state.done.clone(),
+            directory: found.directory.clone().or(state.directory.clone()),
             ..found.clone()
         } == state;
         if !same {
             return Err(Error::usage(format!(
-                "{shown} is the checkpoint of another run: from {} to {}, or with other flags",
+                "{shown} is the checkpoint of another run: from {} to {}, or with other flags or another working directory",
                 found.source, found.destination
             ))
             .hint("repeat the arguments of that run, or remove the file to start over"));
@@ -109,6 +113,7 @@ mod tests {
         let path = scratch.path().join("checkpoint");
         let state = State {
             format: 1,
+            directory: None,
             source: "/a".to_owned(),
             destination: "s3://b".to_owned(),
             rules: Rules::default(),

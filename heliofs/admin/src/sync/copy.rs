@@ -8,12 +8,13 @@ use blockstore::object::plain::{Headers, Part, Upload};
 use blockstore::object::{PlainBucket, PlainObject, RateLimit};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
+use heliofs_sdk::internal::While;
 
 use super::marker;
 use super::overlap::{Cautions, Ends};
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step};
-use super::tree::{Link, Tree};
+use super::tree::{Link, Tree, is_absent};
 
 /// S3 takes 10,000 parts; room for a source that grew.
 const PARTS_MAX: u64 = 9_000;
@@ -66,6 +67,33 @@ fn pieces(bytes: u64) -> impl Iterator<Item = (u64, u64)> {
 }
 
 impl Copier {
+    /// What the rules say about `pair`, with what only files can tell.
+    pub(crate) async fn decide(&self, pair: &Pair) -> heliofs_sdk::Result<Step> {
+        let (rules, step) = (&self.rules, self.rules.decide(pair));
+        let (Pair::Both(ours, theirs), Some(tree)) = (pair, self.destination.tree()) else {
+            return Ok(step);
+        };
+        if step == Step::Copy || rules.ignore_existing {
+            return Ok(step);
+        }
+        // Files have times that are finer than seconds.
+        if rules.update && !self.source.is_bucket() && ours.modified > theirs.modified {
+            return Ok(Step::Copy);
+        }
+        // The target of a link may be deleted in the same run.
+        let is_kept = rules.update && theirs.modified > ours.modified;
+        if rules.delete_dst && !rules.delete_src && !is_kept && !ours.key.is_empty() {
+            match tree.link(&ours.key).await {
+                Ok(Some(Link::File)) => return Ok(Step::Copy),
+                Err(error) if !is_absent(&error) => {
+                    return Err(error).while_(format_args!("examine {} in DST", ours.key));
+                }
+                _ => {}
+            }
+        }
+        Ok(step)
+    }
+
     /// Copies an object that the destination's listing lacks. A listing may turn out to be
     /// unordered only later, so it does not justify overwriting what the rules protect.
     pub(crate) async fn add(&self, object: &PlainObject) -> Result<Done, Trouble> {
@@ -82,6 +110,12 @@ impl Copier {
     /// Does `step` about `object`, the source's or (to be deleted) the destination's.
     pub(crate) async fn run(&self, step: Step, object: &PlainObject) -> Result<Done, Trouble> {
         let mut done = Done::default();
+        // An object's time has whole seconds, so only its ETag shows that it is the one that was read.
+        let etag =
+            match self.rules.delete_src && !matches!(step, Step::Skip | Step::DeleteDestination) {
+                true => self.source.etag(object).await?,
+                false => None,
+            };
         match step {
             Step::Skip => return Ok(done),
             Step::DeleteDestination => {
@@ -126,6 +160,14 @@ impl Copier {
             self.check_headers(&object.key).await?;
             if let Some(tree) = self.destination.tree().filter(|_| done.copied.is_none()) {
                 tree.flush(&object.key).await?;
+            }
+            if self
+                .source
+                .etag(object)
+                .await?
+                .is_some_and(|now| Some(now) != etag)
+            {
+                return Err(Trouble::Changed);
             }
             done.deleted = u64::from(self.source.delete_copied(object).await?);
         }

@@ -229,6 +229,13 @@ impl Files {
         }
     }
 
+    pub(super) fn remove_directory(&self, path: &Path) -> io::Result<()> {
+        match self.volume() {
+            None => fs::remove_dir(path),
+            Some(root) => inode(root, parent(path))?.remove(name(path), true),
+        }
+    }
+
     /// Removes a temporary file, on any thread.
     pub(super) fn discard(&self, path: &Path) {
         if let Some(root) = self.volume() {

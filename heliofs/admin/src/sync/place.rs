@@ -546,6 +546,17 @@ impl Place {
         Ok(true)
     }
 
+    /// The ETag of an object that exists and is not empty. A file has none.
+    pub(crate) async fn etag(&self, object: &PlainObject) -> Result<Option<String>, Trouble> {
+        let Some(bucket) = self.bucket().filter(|_| object.bytes > 0) else {
+            return Ok(None);
+        };
+        match bucket.get(&object.key, Some(0..1)).await {
+            Err(error) if error.kind() == Kind::NotFound => Ok(None),
+            piece => Ok(piece?.etag),
+        }
+    }
+
     /// As [`Place::delete`], of an object that was copied as it was listed. `Changed`: it is another one by now, and stays.
     pub(crate) async fn delete_copied(&self, object: &PlainObject) -> Result<bool, Trouble> {
         // The time of a single object has whole seconds, that in a listing may have more.

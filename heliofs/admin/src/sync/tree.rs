@@ -10,6 +10,7 @@ use bytes::Bytes;
 use heliofs_proto::names::is_internal;
 use rustix::fs::FileType;
 
+use super::detours::Detours;
 use super::files::{File, Files, Identity, OF_THE_VOLUME, Stat, nanos, reserved};
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
@@ -25,6 +26,7 @@ pub(crate) struct Tree {
     root: PathBuf,
     /// The directory that the first walk found at `root`.
     walked: Arc<OnceLock<Identity>>,
+    detours: Arc<Detours>,
 }
 
 /// What a walk hands out.
@@ -82,6 +84,7 @@ impl Tree {
             files,
             root,
             walked: Arc::default(),
+            detours: Arc::default(),
         }
     }
 
@@ -345,8 +348,10 @@ impl Tree {
         {
             return Err(reserved(top));
         }
+        let (root, detours) = (self.root.clone(), self.detours.clone());
         let create = move |files: &Files| {
             let directory = path.parent().unwrap_or(Path::new("/"));
+            detours.check(files, &root, directory)?;
             files.create_directory(directory)?;
             let (file, temporary) = files.create_beside(&path)?;
             Ok(Writer {
@@ -382,6 +387,22 @@ impl Tree {
             other => other,
         }
     }
+}
+
+/// The directories below `path` and then that one, unless the tree has anything else.
+fn empty_directories(files: &Files, path: &Path) -> io::Result<Option<Vec<PathBuf>>> {
+    let (mut all, mut next) = (vec![path.to_owned()], 0);
+    while let Some(directory) = all.get(next).cloned() {
+        for (name, kind) in files.list(&directory)? {
+            if kind != FileType::Directory {
+                return Ok(None);
+            }
+            all.push(directory.join(name));
+        }
+        next += 1;
+    }
+    all.reverse();
+    Ok(Some(all))
 }
 
 /// Removes a temporary file unless its writer lives.
@@ -439,7 +460,20 @@ impl Writer {
         self.file.set_modified(modified)?;
         self.file.sync_all()?;
         let temporary = self.temporary.as_deref();
-        self.files.publish(&self.file, temporary, &self.path)?;
+        let publish = || self.files.publish(&self.file, temporary, &self.path);
+        match publish() {
+            // Deletions leave the directories behind.
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
+                let Some(directories) = empty_directories(&self.files, &self.path)? else {
+                    return Err(error);
+                };
+                for directory in directories {
+                    self.files.remove_directory(&directory)?;
+                }
+                publish()?;
+            }
+            published => published?,
+        }
         self.temporary = None;
         // The source may be deleted next.
         self.files.flush_name(&self.path)

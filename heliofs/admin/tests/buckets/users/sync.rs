@@ -1,13 +1,15 @@
 //! `sync` between buckets.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use heliofs_admin::progress::Silent;
 use heliofs_admin::sync::{Access, Endpoint, Job, Options, Rules};
 use heliofs_admin::volume::storage::ServerSideEncryption;
 use tokio_util::sync::CancellationToken;
 
-use crate::server::Server;
+use crate::s3::Objects;
+use crate::server::{Run, Server};
 use crate::table::{Failure, Outcome, Row};
 
 fn row(changes: &'static [&'static str]) -> Row {
@@ -89,6 +91,25 @@ fn delete_src_deletes_only_what_the_destination_has() {
     row.check(setup, async |server| {
         sync([server.url("src"), server.url("dst")], delete_src()).await
     });
+}
+
+/// All objects of the mock have the same time.
+#[tokio::test(start_paused = true)]
+async fn delete_src_keeps_an_object_that_is_replaced_within_its_second() {
+    let server = Server::start();
+    server.replace(Run::new(Objects::new(), None, Duration::from_millis(10)));
+    server.insert("src/a", "old");
+    server.insert("dst/other", "");
+    let replace = async {
+        while !server.objects().contains_key("dst/a") {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        server.insert("src/a", "new");
+    };
+    let moved = sync([server.url("src"), server.url("dst")], delete_src());
+    let (moved, ()) = tokio::join!(moved, replace);
+    let survivor = if moved.is_ok() { "dst/a" } else { "src/a" };
+    assert_eq!(server.objects()[survivor], "new");
 }
 
 #[test]
