@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::text::span;
 
 /// What the caller should do about a [`StoreError`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -85,8 +86,7 @@ pub enum StoreError {
     },
     /// See [`Kind::Unavailable`].
     #[error(
-        "{operation} `{key}` did not succeed within {waited:?} ({attempts} attempts): {detail}"
-    )]
+        "{operation} `{key}` did not succeed within {} ({attempts} attempts): {detail}", span(*.waited))]
     Unavailable {
         /// `put`, `get`, …
         operation: &'static str,

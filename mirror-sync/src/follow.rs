@@ -20,6 +20,7 @@ use crate::overruns::Overruns;
 use crate::plan::{Plan, UpgradeMe};
 use crate::report::{self, SlotNews};
 use crate::sources::{Link, explain};
+use crate::switch::has_other_bucket;
 use crate::target::{Answered, Target, TargetError};
 use crate::upstream::{Stalled, Upstream};
 
@@ -386,8 +387,10 @@ impl Follower {
             _ => Failed::other_history,
         };
         Err(rejection(match verdict {
-            Source::Same => return self.record_address(local, mirror).await,
-            Source::Successor => return self.switch(local, theirs, cluster).await,
+            Source::Same if !has_other_bucket(local, &theirs) => {
+                return self.record_address(local, mirror).await;
+            }
+            Source::Same | Source::Successor => return self.switch(local, theirs, cluster).await,
             Source::Forked(fork) => format!(
                 "source: {there} has continued from {fork} without this cluster's changes up to \
                  {head}; `heliofs mirror rejoin` exports those changes and follows it, and `heliofs \
@@ -660,6 +663,9 @@ impl Follower {
         {
             return Err(Failed::retry("switching to the new source"));
         }
+        if self.upstream.take_bucket_change() {
+            return Err(Failed::retry("switching to the source's new bucket"));
+        }
         if let Some(position) = self.target.diverged(volume) {
             return Err(Failed::Diverges(format!(
                 "the digest at position {position} is not the source's: the records of this \
@@ -704,7 +710,7 @@ impl Follower {
             (false, None) => self.say(Doing::Starting, "no contact with the source yet"),
             (false, Some(_)) if self.waits_at == Some(applied) => self.say(
                 Doing::Following,
-                "waiting until the source's bucket has the objects of a compaction",
+                "waiting until the source's bucket has the objects of a compaction or of small writes",
             ),
             (false, Some(_)) => self.say(Doing::Following, ""),
         }

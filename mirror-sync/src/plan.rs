@@ -110,7 +110,7 @@ impl Plan {
 
     /// The position before the first entry after `copied` that moves data to other objects.
     pub(crate) fn before_move_after(&self, copied: Position) -> Option<Position> {
-        let is_move = |it: &&v1::ChangelogEntry| matches!(it.command.as_ref().and_then(|it| it.op.as_ref()), Some(Op::Relocate(op)) if !op.moves.is_empty());
+        let is_move = |it: &&v1::ChangelogEntry| matches!(it.command.as_ref().and_then(|it| it.op.as_ref()), Some(Op::Relocate(op)) if !op.moves.is_empty() || !op.inline.is_empty());
         let mut moves = self
             .entries
             .iter()

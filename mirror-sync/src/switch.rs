@@ -1,10 +1,26 @@
-//! Moves a mirror to another cluster with the same history, without copying the metadata again.
+//! Moves a mirror to another cluster or bucket with the same history, without copying the metadata again.
 
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, local_command::Op};
 
 use crate::follow::{Failed, Follower};
 use crate::{fence, probe, record};
+
+/// Whether the source `theirs` keeps its objects in another bucket than `local` reads them from. A
+/// source that is a mirror itself can get a replica bucket, or a new one, at any time.
+pub(crate) fn has_other_bucket(local: &v1::Volume, theirs: &v1::Volume) -> bool {
+    changed_buckets(local, theirs).is_some()
+}
+
+/// The former bucket and the new one.
+fn changed_buckets<'a>(
+    local: &'a v1::Volume,
+    theirs: &'a v1::Volume,
+) -> Option<(&'a v1::StorageConfig, &'a v1::StorageConfig)> {
+    let old = local.second.as_ref().or(local.storage.as_ref());
+    let buckets = old.zip(theirs.storage.as_ref());
+    buckets.filter(|(old, new)| old.uuid != new.uuid)
+}
 
 impl Follower {
     /// Makes `local` follow `theirs` of the cluster `source_cluster`. The caller has checked that
@@ -23,10 +39,9 @@ impl Follower {
         if !slot.invalid.is_empty() {
             slot = self.slot(own, true).await?;
         }
-        let old = local.second.as_ref().or(local.storage.as_ref());
-        let buckets = old.zip(theirs.storage.as_ref());
-        let changed = buckets.filter(|(old, new)| old.uuid != new.uuid);
+        let changed = changed_buckets(local, &theirs);
         if let Some((old, new)) = changed {
+            self.upstream.hear_of_chain(&self.link(), &theirs).await?;
             self.expect_filled(local, old, new).await?;
         }
         let is_loading = local.mirror.as_ref().is_some_and(|it| it.loading != 0);
@@ -116,12 +131,15 @@ impl Follower {
             .source
             .exchange_regions(&self.names.source, None)
             .await?;
-        let is_filling = there.is_some_and(|it| it.bucket_filling);
+        let (head, _) = self.head(VolumeId(local.id))?;
+        let copied = self.upstream.chain.lock().copied();
+        let is_filling =
+            there.is_some_and(|it| it.bucket_filling) || copied.is_some_and(|it| it < head);
         if !is_filling || probe::only_new_works(old, new, fence::prefix(local)).await {
             return Ok(());
         }
         Err(Failed::Waiting(format!(
-            "the new source {} is still copying objects from the old bucket, which needs a mount or \
+            "the source {} is still copying objects from the old bucket, which needs a mount or \
              `heliofs mirror worker` there; if the old bucket is lost, `heliofs mirror rejoin` switches now",
             self.names.url
         )))

@@ -18,6 +18,7 @@ use crate::follow::Failed;
 use crate::record;
 use crate::settings::Settings;
 use crate::sources::{Link, Sources, epoch_of};
+use crate::switch::has_other_bucket;
 use crate::target::Target;
 
 /// How often the source is asked for its settings and its mirrors.
@@ -55,6 +56,8 @@ pub(crate) struct Heard {
     /// See [`lineage::is_circular`].
     pub(crate) is_circular: bool,
     pub(crate) former_bucket: Option<v1::FormerBucket>,
+    /// See [`has_other_bucket`].
+    has_other_bucket: bool,
 }
 
 /// The source of one mirror.
@@ -109,6 +112,11 @@ impl Upstream {
 
     pub(crate) fn heard(&self) -> Heard {
         self.heard.lock().clone()
+    }
+
+    /// Whether the source was found with another bucket since the last call.
+    pub(crate) fn take_bucket_change(&self) -> bool {
+        std::mem::take(&mut self.heard.lock().has_other_bucket)
     }
 
     pub(crate) fn flagged(&self) -> Option<Link> {
@@ -211,6 +219,7 @@ impl Upstream {
             cluster_id: own,
             url: format!("{}/{}", self.target.url(), self.name),
         };
+        let has_other_bucket = has_other_bucket(&local, theirs);
         let replica = local.second.and(local.storage);
         let request = v1::ExchangeRequest {
             volume: source.volume.clone(),
@@ -226,6 +235,7 @@ impl Upstream {
         *self.heard.lock() = Heard {
             is_circular: lineage::is_circular(theirs, own, head),
             former_bucket: theirs.second.as_ref().map(v1::FormerBucket::of),
+            has_other_bucket,
             keepers: keepers(&response, theirs, own),
             lacks_writer: (theirs.mirror.as_ref()).is_some_and(v1::MirrorOf::was_handed_over),
         };

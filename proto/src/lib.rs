@@ -38,6 +38,8 @@ mod retention;
 #[doc(hidden)]
 pub mod task;
 #[doc(hidden)]
+pub mod text;
+#[doc(hidden)]
 pub mod tick;
 
 /// Messages and services of wire version 1, generated from the `.proto` files; their comments are the documentation.

@@ -112,6 +112,10 @@ pub struct Problem {
     #[doc(hidden)]
     #[serde(skip)]
     pub staleness: Option<String>,
+    /// The region whose outage explains this problem, if that region has one.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub symptom_of: Option<String>,
 }
 
 /// The result of an assessment.

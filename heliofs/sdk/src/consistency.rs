@@ -8,6 +8,7 @@ use std::time::Duration;
 use heliofs_proto::ids::Position;
 use heliofs_proto::input::DURATION_MAX;
 use heliofs_proto::task::SpawnBoxed;
+use heliofs_proto::text::span;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::driver::{Effect, aborted};
@@ -75,8 +76,10 @@ impl Volume {
         if has_reached {
             return Ok(());
         }
-        let message =
-            format!("the volume has not reached {token} within {timeout:?}: it is at {at}");
+        let message = format!(
+            "the volume has not reached {token} within {}: it is at {at}",
+            span(timeout)
+        );
         Err(Error::new(message)
             .with_kind(ErrorKind::Unavailable)
             .with_errno(libc::ETIMEDOUT)

@@ -460,7 +460,7 @@ fn what_cannot_work_is_said_clearly() {
     write(&out, "a", b"a file where a directory is needed");
     let checkpoint = scratch.path().join("checkpoint");
     let flags = [text(&tree), text(&out), "--checkpoint", text(&checkpoint)];
-    let ran = sync(&flags).failure(1, "1 objects could not be synchronised");
+    let ran = sync(&flags).failure(1, "1 object could not be synchronised");
     assert!(ran.err.contains("a/b: failed: DST: "), "{}", ran.err);
     assert_eq!(fs::read(out.join("c")).unwrap(), b"2");
     let mut json = flags.to_vec();

@@ -96,7 +96,7 @@ fn a_warm_up_succeeds_only_if_the_disk_cache_has_all_of_the_data() {
     let checked = warmup(&mount, &["--check", "--json"]);
     assert_eq!(checked.code, 1);
     assert_eq!(checked.json()["missing_bytes"], data.len());
-    warmup(&mount, &[]).failure(1, "1 files failed");
+    warmup(&mount, &[]).failure(1, "1 file failed");
     warmup(&mount, &["--proxies"]).failure(1, "no proxy group");
     fs::rename(&away, &bucket).unwrap();
 
@@ -148,7 +148,7 @@ fn a_symbolic_link_that_is_named_stands_for_its_target() {
         std::os::unix::fs::symlink(target, &link).unwrap();
         cluster.run(&["warmup", link.to_str().unwrap()])
     };
-    let cached = format!("{}.0 MiB in 1 files", data.len() >> 20);
+    let cached = format!("{}.0 MiB in 1 file", data.len() >> 20);
     for (name, target) in [("file", "data"), ("directory", ".")] {
         let ran = warmup(name, target).success();
         assert!(ran.out.contains(&cached), "{ran:?}");

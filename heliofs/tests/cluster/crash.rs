@@ -434,6 +434,33 @@ fn a_disk_of_the_leader_that_hangs_does_not_stop_the_cluster() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_leader_whose_state_cannot_be_flushed_hands_over() {
+    let (disk, settings) = (Disk::new(384), support::scratch());
+    let config = settings.path().join("meta.toml");
+    std::fs::write(&config, "[cache]\nwrite_buffer = \"1M\"\n").unwrap();
+    let place = |id: u64, _: &Path| (id == 1).then(|| disk.path().join("node"));
+    let cluster = Cluster::with_dirs(3, place, &["--config", config.to_str().unwrap()]);
+    cluster.format_file("hangs", &[]);
+    if cluster.leader() != 0 {
+        cluster
+            .run(&["raft", "transfer", &cluster.url(), "1"])
+            .success();
+    }
+    let mount = cluster.mount("hangs");
+    disk.hang();
+    let script = "import os, sys
+for n in range(100):
+    os.setxattr(sys.argv[1], f'user.{n % 10}', os.urandom(60000))";
+    let mut python = std::process::Command::new("python3");
+    let status = python.args(["-c", script]).arg(&mount.path).status();
+    disk.thaw();
+    assert!(status.unwrap().success());
+    mount.unmount();
+    cluster.assert_replicas_equal("hangs");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_disk_of_a_follower_that_hangs_does_not_stop_the_cluster() {
     a_disk_hangs(false);
 }

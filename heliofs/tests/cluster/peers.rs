@@ -267,3 +267,17 @@ fn a_list_of_peers_that_cannot_work_is_rejected() {
     }
     assert!(!directory.exists());
 }
+
+#[test]
+fn format_needs_a_formed_cluster_and_a_bucket_for_remote_nodes() {
+    let mut peers = Peers::new();
+    peers.start_with(0, &["--id", "1"]);
+    let bucket = peers.scratch.path().join("bucket");
+    let url = format!("helio://{}/vol", peers.addresses[0]);
+    let unformed = peers.run(&["format", &url, "--bucket", bucket.to_str().unwrap()]);
+    let said = unformed.failure(1, "no cluster has been formed").err;
+    assert!(said.contains("raft init"), "{said}");
+    // The address is reserved for documentation, and the command does not contact it.
+    let remote = peers.run(&["format", "helio://192.0.2.1/vol"]);
+    remote.failure(2, "remote node 192.0.2.1:7870 needs --bucket");
+}

@@ -22,6 +22,10 @@ fn mirror(source: &Cluster, has_bucket: bool) -> Cluster {
 
 fn chain(east_has_bucket: bool) -> [Cluster; 3] {
     crate::support::always_upload();
+    chain_with_inline_writes(east_has_bucket)
+}
+
+fn chain_with_inline_writes(east_has_bucket: bool) -> [Cluster; 3] {
     let west = Cluster::with_dirs(1, |_, _| None, &[]);
     west.format_file(VOLUME, &[]);
     let middle = mirror(&west, true);
@@ -208,4 +212,54 @@ fn the_end_waits_before_a_compaction_whose_objects_the_middle_lacks() {
     promote(&east, &FORCE).success();
     assert_reads(&east, "a");
     assert_reads(&east, "h");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_end_waits_before_small_writes_move_to_objects_that_the_middle_lacks() {
+    let [west, middle, east] = chain_with_inline_writes(false);
+    let writer = west.mount(VOLUME);
+    fs::write(writer.join("small"), noise(50_000, 1)).unwrap();
+    wait_for_status(&east, VOLUME, "the wait", |it| {
+        it["detail"]
+            .as_str()
+            .is_some_and(|it| it.contains("small writes"))
+    });
+    assert_reads(&east, "small");
+    writer.unmount();
+    catch_up(&west, &middle, VOLUME);
+    copy_all(&middle);
+    catch_up(&west, &east, VOLUME);
+    assert_reads(&east, "small");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_end_follows_the_middle_to_each_new_bucket_once_that_is_filled() {
+    crate::support::always_upload();
+    let west = Cluster::with_dirs(1, |_, _| None, &[]);
+    west.format_file(VOLUME, &[]);
+    let middle = mirror(&west, false);
+    let east = mirror(&middle, false);
+    let mut former = west.directory.join("bucket");
+    for name in ["first", "second"] {
+        write(&west, name);
+        catch_up(&west, &middle, VOLUME);
+        if name == "second" {
+            copy_all(&middle);
+        }
+        catch_up(&west, &east, VOLUME);
+        let bucket = middle.directory.join(name);
+        give_bucket(&middle, VOLUME, &bucket, &[]).success();
+        wait_for_status(&east, VOLUME, "the wait", |it| it["doing"] == "waiting");
+        assert_reads(&east, name);
+        copy_all(&middle);
+        wait_for_status(&east, VOLUME, "the switch", |it| it["doing"] == "following");
+        let aside = former.with_extension("aside");
+        fs::rename(&former, &aside).unwrap();
+        assert_reads(&east, "first");
+        assert_reads(&east, name);
+        fs::rename(&aside, &former).unwrap();
+        former = bucket;
+    }
 }

@@ -228,6 +228,10 @@ fn bad_copies_heal_and_what_is_bad_at_the_source_is_in_nobodys_way() {
         status["complete"], status["applied"],
         "quarantined ones are excepted: {status}"
     );
+    let waited = regions
+        .mirror
+        .run(&["mirror", "wait", &url, &regions.token(), "--data"]);
+    waited.failure(1, "1 object could not be copied");
     let listed = regions
         .mirror
         .run(&["mirror", "status", &url, "--missing"])
@@ -373,7 +377,8 @@ fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
     let cap_text = cap.to_string();
     let mirror_flags = ["--mirror-log-cap", &cap_text, "--mirror-name", "east"];
     let mut regions = Regions::with_flags(1, &source_flags, &mirror_flags);
-    let written = regions.source.mount(VOLUME);
+    // A compaction would make the two buckets differ until each has deleted the former objects.
+    let written = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
     write_files(&written.path, 21, 15);
     catch_up(&regions.source, &regions.mirror, VOLUME);
     regions.give_bucket(&[]).success();
@@ -439,7 +444,7 @@ fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
     for (name, object) in &first {
         assert!(now.get(name) == Some(object), "{} is lost", name.display());
     }
-    assert_eq!(now, regions.objects("source"));
+    assert!(now == regions.objects("source"), "{:?}", now.keys());
     let again = regions.copies()["pulled_bytes"].as_u64().unwrap() - pulled;
     let held: usize = first.values().map(Vec::len).sum();
     assert!(

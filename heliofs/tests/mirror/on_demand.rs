@@ -217,6 +217,14 @@ fn a_warm_up_outlasts_leaders_and_a_promotion_copies_the_rest() {
     let status = mirror_status(&sites.mirror, VOLUME).unwrap();
     assert!(status["bucket"]["on_demand"].is_null(), "{status}");
     assert_eq!(status["source_bucket_retired"], false);
+    assert_ne!(bucket(&sites)["pending_bytes"], 0);
+    let checked = on(&sites.mirror, "fsck", &[]).success();
+    assert!(
+        checked.err.contains("copying has not finished"),
+        "{}",
+        checked.err
+    );
+    on(&sites.mirror, "compact", &[]).success();
     on(&sites.mirror, "mirror bucket", &["--copy-limit", "0"]).success();
     copy_all(&sites.mirror);
     assert_eq!(bucket(&sites)["pending_bytes"], 0);

@@ -389,7 +389,7 @@ fn when_both_holders_are_lost_the_operator_learns_which_files_and_goes_on() {
             .fsck(&[])
             .success()
             .out
-            .contains("1 segments are not checked")
+            .contains("1 segment is not checked")
     );
     region
         .fsck(&["--give-up-dirty"])

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures::Stream;
 use futures::future::{BoxFuture, join_all};
 use heliofs_proto::ids::{Ino, NodeId, Position, VolumeId};
+use heliofs_proto::text::{plural, span};
 use heliofs_proto::v1;
 use tonic::{Code, Response, Status};
 
@@ -121,7 +122,7 @@ impl Cluster {
                 let status = status.unwrap_or_else(|_| {
                     Err(ClusterError::NoNode {
                         peers: peer.clone(),
-                        detail: format!("no response within {within:?}"),
+                        detail: format!("no response within {}", span(within)),
                     })
                 });
                 (peer, status)
@@ -226,9 +227,10 @@ impl Cluster {
                 least = (behind, Instant::now());
             } else if least.1.elapsed() > JOIN_STALLED {
                 return Err(ClusterError::Invalid(format!(
-                    "node {} is {behind} entries behind and has made no progress for \
+                    "node {} is {} behind and has made no progress for \
                      {JOIN_STALLED:?}: check its log, then repeat this command to continue",
-                    node.0
+                    node.0,
+                    plural(behind, "entry", "entries")
                 )));
             }
         }

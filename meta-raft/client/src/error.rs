@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use heliofs_proto::text::span;
 use heliofs_proto::v1::FsError;
 use meta_transport::Refusal;
 
@@ -34,7 +35,7 @@ pub enum ClientError {
     #[error("{}", .0.as_str_name())]
     Verdict(FsError),
     /// No leader served it within the deadline; it certainly had no effect.
-    #[error("no response from the metadata cluster within {waited:?}: {detail}")]
+    #[error("no response from the metadata cluster within {}: {detail}", span(*.waited))]
     Unavailable {
         /// How long it waited.
         waited: Duration,
@@ -42,7 +43,7 @@ pub enum ClientError {
         detail: String,
     },
     /// A mutation without an answer within the deadline; it may have taken effect or still do so.
-    #[error("no response within {waited:?}, the outcome is unknown: {detail}")]
+    #[error("no response within {}, the outcome is unknown: {detail}", span(*.waited))]
     Unknown {
         /// How long it waited.
         waited: Duration,
@@ -115,8 +116,7 @@ pub enum ClusterError {
     },
     /// Nodes answered, but none of them could serve the call before the deadline.
     #[error(
-        "no metadata leader at {peers} within {waited:?}: are a majority of the nodes running? see `heliofs raft status` ({detail})"
-    )]
+        "no metadata leader at {peers} within {}: are a majority of the nodes running? see `heliofs raft status` ({detail})", span(*.waited))]
     NoLeader {
         /// Peers tried, separated by commas.
         peers: String,

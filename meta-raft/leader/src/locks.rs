@@ -475,7 +475,12 @@ impl LockTable {
             }
             for (_, inode) in self.inodes_of(owner.session) {
                 for waiter in &inode.waiters {
-                    if !waiter.flock && waiter.range.holder == owner {
+                    // A process is one owner, so two in one process are open file descriptions.
+                    // Any thread may unlock those, and Linux reports no deadlock for them.
+                    let is_description = owner.session == me.session
+                        && range.pid != 0
+                        && waiter.range.pid == range.pid;
+                    if !waiter.flock && waiter.range.holder == owner && !is_description {
                         open.extend(inode.blockers(&waiter.range));
                     }
                 }

@@ -13,6 +13,9 @@ use parking_lot::Mutex;
 
 use crate::replay_holds::ReplayHolds;
 
+/// The complete position, and a number that changes with other progress.
+type CopyProgress = (Position, u64);
+
 /// The last word of each follower on this node, and when it was said; cheap to clone.
 #[derive(Clone, Default)]
 pub struct MirrorBoard {
@@ -27,7 +30,7 @@ pub struct MirrorBoard {
     /// The former sources that still respond with the bucket that a promoted volume reads from.
     former_keepers: Arc<Mutex<BTreeMap<VolumeId, v1::BucketKeeper>>>,
     /// For volumes with pending objects: their complete position, and since when it has stood still.
-    copying: Arc<Mutex<BTreeMap<VolumeId, (Position, Instant)>>>,
+    copying: Arc<Mutex<BTreeMap<VolumeId, (CopyProgress, Instant)>>>,
     /// The promoted volumes that have restored all that they can until a copier has run.
     restored: Arc<Mutex<Vec<VolumeId>>>,
 }
@@ -135,8 +138,8 @@ impl MirrorBoard {
         self.former_keepers.lock().get(&volume).cloned()
     }
 
-    /// Notes the complete position of a volume, or with `None` that no object is pending.
-    pub(crate) fn note_copying(&self, volume: VolumeId, complete: Option<Position>) {
+    /// Notes how far a volume's copying is, or with `None` that no object is pending.
+    pub(crate) fn note_copying(&self, volume: VolumeId, complete: Option<CopyProgress>) {
         let mut all = self.copying.lock();
         match complete {
             None => drop(all.remove(&volume)),

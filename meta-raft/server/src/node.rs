@@ -268,6 +268,7 @@ impl Node {
         });
         let publish = publish_metrics(raft.clone(), sender, members_sender, cancel.clone());
         tasks.spawn_boxed(publish);
+        tasks.spawn_boxed(crate::raft::stall::run(raft.clone(), cancel.clone()));
         tasks.spawn_boxed(crate::raft::addresses::run(
             identity.node,
             members.clone(),
@@ -296,6 +297,7 @@ impl Node {
             quorum: QuorumProbe::default(),
             tls: config.tls.clone(),
             conflict: authority.conflict.clone(),
+            has_peers: Arc::default(),
         };
         let ends = AppendEnds::default();
         if config.reads == ReadMode::ReadIndex {

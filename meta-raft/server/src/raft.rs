@@ -9,6 +9,7 @@
 //! - [`admin`]: forming, growing, shrinking the cluster, moving its leader; [`members`]: who they are, and where; [`failures`]: what a
 //!   person reads when openraft fails
 //! - `agreement`: stops a node whose leader has another history
+//! - `stall`: hands the leadership over when the leader's disk hangs
 //! - [`formation`]: forms and repairs the cluster from a list of peers, without an operator
 //! - `addresses`: resolves the members' names ahead of elections; `failed_votes`: logs and counts those
 //! - [`purge`]: trims the log; [`departure`]: elections without waiting when the leader's process is gone
@@ -30,6 +31,7 @@ pub mod purge;
 pub(crate) mod quorum;
 pub mod service;
 pub mod snapshot;
+pub(crate) mod stall;
 pub mod types;
 pub mod wire;
 

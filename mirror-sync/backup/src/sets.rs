@@ -124,12 +124,18 @@ pub fn locate(
         .chain(&others)
         .map(|it| it.0);
     match firsts.filter(|it| it.time > time).min_by_key(|it| it.time) {
-        // An idle volume writes nothing, so its last state holds until the next commit.
-        Some(next) if next.position.seq != end.position.seq + 1 => Err(Error::NotCovered(format!(
-            "the backup has a gap at that time: the nearest moments are {} and {}",
-            show_time(end.time),
-            show_time(next.time)
-        ))),
+        // An idle volume writes nothing, so its last state holds until the next commit. Another
+        // epoch proves nothing, because a forced promotion drops the commits in between.
+        Some(next)
+            if next.position.epoch != end.position.epoch
+                || next.position.seq != end.position.seq + 1 =>
+        {
+            Err(Error::NotCovered(format!(
+                "the backup has a gap at that time: the nearest moments are {} and {}",
+                show_time(end.time),
+                show_time(next.time)
+            )))
+        }
         _ => Ok(Some(set)),
     }
 }
@@ -186,8 +192,9 @@ mod tests {
             Some(0)
         );
         let found =
-            [50, 250, 300, 999].map(|it| locate(it, &[(100, &first)], Some(&promoted)).unwrap());
+            [50, 250, 300, 999].map(|it| locate(it, &[(100, &idle)], Some(&promoted)).unwrap());
         assert_eq!(found, [None, Some(0), None, None]);
+        assert!(locate(250, &[(100, &first)], Some(&promoted)).is_err());
     }
 
     #[test]

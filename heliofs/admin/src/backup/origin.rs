@@ -365,8 +365,18 @@ impl Found {
         time: i64,
         progress: &dyn Progress,
     ) -> heliofs_backup::Result<Option<Part>> {
-        // A set that cannot be read may be the one that has the moment.
-        let own = self.sets.others(None).await.into_iter();
+        // A set that cannot be read may be the one that has the moment, unless a later one had begun
+        // by then. An expired set is unreadable while it is being deleted.
+        let mut own = self.sets.others(None).await;
+        let has_begun = |it: &heliofs_backup::Result<Part>| {
+            (it.as_ref()).is_ok_and(|it| it.archive.set().is_some_and(|began| began <= time))
+        };
+        let (newest, mut index) = (own.iter().rposition(has_begun).unwrap_or(0), 0);
+        own.retain(|it| {
+            index += 1;
+            it.is_ok() || index > newest
+        });
+        let own = own.into_iter();
         let mut own = own.collect::<heliofs_backup::Result<Vec<_>>>()?;
         let ordinary = match self.places.first() {
             Some(place) => Part::open(place, self.prefix()).await.ok(),

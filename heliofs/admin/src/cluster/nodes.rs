@@ -1,7 +1,9 @@
 //! The state of each metadata node, and which one leads.
 
+use std::time::Duration;
+
 use heliofs_proto::v1::StatusResponse;
-use heliofs_sdk::Result;
+use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterError};
 use serde::Serialize;
 
@@ -190,6 +192,33 @@ pub async fn ask_all(cluster: &Cluster) -> Result<Vec<NodeAnswer>> {
         return Err(error.clone().into());
     }
     Ok(answers)
+}
+
+/// Waits while no node that responds belongs to a cluster. Nodes with a list of peers get as long as
+/// an election. Others only wait for an operator, unless they have just started with `--init`.
+pub(crate) async fn expect_formed(cluster: &Cluster) -> Result<()> {
+    let (begun, options) = (tokio::time::Instant::now(), cluster.options());
+    loop {
+        let answers = ask_each(cluster).await;
+        let nodes = || answers.iter().filter_map(|(_, it)| it.as_ref().ok());
+        // The caller's own request reports nodes that do not respond.
+        if nodes().next().is_none() || nodes().any(|it| it.role != "unformed") {
+            return Ok(());
+        }
+        let (patience, hint) = if nodes().any(|it| it.has_peers) {
+            let hint = "start all nodes that --peers lists; the log of each says what it waits for";
+            (options.deadline, hint)
+        } else {
+            let hint = "start the nodes with --peers, or form a cluster with `heliofs raft init`";
+            (options.unreachable_after, hint)
+        };
+        if begun.elapsed() >= patience {
+            let peers = cluster.peers().join(", ");
+            let failure = Error::new(format!("no cluster has been formed at {peers} yet"));
+            return Err(failure.with_kind(ErrorKind::Unavailable).hint(hint));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// Like [`ask_all`], but returns each node's error even if no node responds.

@@ -30,6 +30,11 @@ impl Problem {
         self
     }
 
+    fn symptom_of(&mut self, region: &Region) -> &mut Self {
+        self.symptom_of = Some(region.name.clone());
+        self
+    }
+
     fn run(&mut self, purpose: &'static str, arguments: String) -> &mut Self {
         self.commands.push(Command::new(purpose, arguments));
         self
@@ -58,6 +63,7 @@ impl List {
             region: self.region.clone(),
             volume: self.volume.clone(),
             staleness: self.staleness.clone(),
+            symptom_of: None,
         });
         self.problems.last_mut().expect("one was just added")
     }
@@ -102,6 +108,7 @@ pub fn find<X>(all: &Deployment<X>) -> Vec<Problem> {
                     mirrors::comparison(&mut list, &mirror, status, now);
                     if matches!(volume.extras.backup, BackupState::Some(_)) {
                         backup(&mut list, region, volume);
+                        mirrors::backup_of_chain(&mut list, &mirror, status);
                     }
                 }
                 mirrors::copies(&mut list, region, volume, status);
@@ -201,6 +208,7 @@ fn membership(list: &mut List, region: &Region) {
             nodes.len()
         );
         list.add(Level::Warning, "minority", title)
+            .symptom_of(region)
             .detail("Start the others.")
             .run(
                 "If their disks are permanently lost",
@@ -222,6 +230,7 @@ fn node(list: &mut List, region: &Region, node: &Node) {
     };
     if let Some(error) = &node.error {
         let problem = list.add(Level::Warning, "node", format!("{who} does not respond"));
+        problem.symptom_of(region);
         problem.detail(format!("{}: {}", node.address, text::sentence(error)));
         problem.commands.push(Command {
             purpose: "Start it on its host",
@@ -249,6 +258,7 @@ fn node(list: &mut List, region: &Region, node: &Node) {
             "node",
             format!("{who} is partitioned from its leader"),
         )
+        .symptom_of(region)
         .detail(format!("The leader has not heard from it for {silence}."))
         .run(
             "After you repair the network",

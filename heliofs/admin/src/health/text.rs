@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chrono::DateTime;
+pub use heliofs_proto::text::span;
 pub use heliofs_sdk::internal::units::show_size as size;
 
 /// `1,234,567`
@@ -22,21 +23,6 @@ pub fn number(value: u64) -> String {
 pub fn count(value: u64, noun: &str) -> String {
     let plural = if value == 1 { "" } else { "s" };
     format!("{} {noun}{plural}", number(value))
-}
-
-/// A duration in at most two units.
-pub fn span(time: Duration) -> String {
-    match time.as_secs() {
-        0 if time.is_zero() => "0 ms".to_owned(),
-        0 if time < Duration::from_millis(1) => format!("{} µs", time.as_micros()),
-        0 if time < Duration::from_millis(10) => format!("{:.1} ms", time.as_secs_f64() * 1e3),
-        0 => format!("{} ms", time.as_millis()),
-        1..10 => format!("{:.1} s", time.as_secs_f64()),
-        seconds @ 10..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
-        seconds => format!("{} days", seconds / 86_400),
-    }
 }
 
 pub fn millis(millis: u64) -> String {

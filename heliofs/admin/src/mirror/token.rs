@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
+use heliofs_proto::text::{plural, span};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use serde::Serialize;
@@ -83,17 +84,43 @@ pub async fn wait(target: &Target, token: Position, options: WaitOptions) -> Res
     };
     if !has_reached {
         return Err(Error::new(format!(
-            "{} has not reached {token} within {timeout:?}: {what} is {at}",
-            target.volume
+            "{} has not reached {token} within {}: {what} is {at}",
+            target.volume,
+            span(timeout)
         ))
         .with_kind(ErrorKind::Unavailable)
         .hint("`heliofs mirror status` shows the mirror's state"));
+    }
+    if data {
+        expect_no_quarantine(target).await?;
     }
     Ok(Waited {
         volume: target.volume.clone(),
         reached,
         waited_ms: millis(begun.elapsed()),
     })
+}
+
+/// The complete position passes the objects that could not be copied.
+async fn expect_no_quarantine(target: &Target) -> Result<()> {
+    let volume = target.cluster.get_volume(&target.volume).await?;
+    if volume.second.is_none() {
+        return Ok(());
+    }
+    let status = match target.cluster.mirror_status(Some(&target.volume)).await {
+        // A token for one directory may wait, but not read the status.
+        Err(meta_client::ClusterError::Denied(_)) => return Ok(()),
+        status => status?,
+    };
+    let copies = status.into_iter().find_map(|it| it.copies);
+    match copies.map_or(0, |it| it.quarantined_segments) {
+        0 => Ok(()),
+        count => Err(Error::new(format!(
+            "{} could not be copied from the source bucket",
+            plural(count, "object", "objects")
+        ))
+        .hint("`heliofs mirror status --missing` lists them; `heliofs mirror bucket --retry` retries them")),
+    }
 }
 
 #[cfg(test)]

@@ -104,12 +104,15 @@ pub async fn compact(
         ..StoreOptions::default()
     };
     let session = target.session(false).await?;
-    let store = SegmentStore::open(
-        &storage,
-        lookup::prefix(&volume),
-        session.volume_id(),
-        store_options,
-    );
+    let (prefix, id) = (lookup::prefix(&volume), session.volume_id());
+    // A promoted volume reads what it has not copied yet from its former source, unless that is lost.
+    let with_source = volume.second.as_ref().and_then(|source| {
+        SegmentStore::open_with_second(&storage, source, prefix, id, store_options.clone()).ok()
+    });
+    let store = match with_source {
+        Some((store, _)) => Ok(store),
+        None => SegmentStore::open(&storage, prefix, id, store_options),
+    };
     let outcome = match store {
         Ok(store) => {
             let compactor = Compactor {

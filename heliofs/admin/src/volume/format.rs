@@ -15,6 +15,7 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterError, MetaUrl};
 
 use crate::backup;
+use crate::cluster::nodes;
 use crate::progress::Progress;
 use crate::volume::fencing::{self, FenceOptions};
 use crate::volume::guard::{self, Owned, Prefix};
@@ -172,6 +173,7 @@ async fn make(
         ))
         .hint("choose a value from 64K to 64M"));
     }
+    nodes::expect_formed(first).await?;
     let cluster = &match &options.meta_store {
         Some(store) => deployment::store_for_new(first, store, name).await?,
         None => first.clone(),

@@ -7,6 +7,7 @@
 
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::text::plural;
 use heliofs_proto::v1::{SegmentState, Volume};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
@@ -320,7 +321,8 @@ async fn delete_all(bucket: &Owned<'_>, ids: Vec<SegmentId>) -> Result<u64> {
                 id.object_name()
             ))
             .hint(format!(
-                "{deleted} objects were deleted before this error; run the command again"
+                "{} deleted before this error; run the command again",
+                plural(deleted, "object was", "objects were")
             ))
         })?;
         deleted += 1;

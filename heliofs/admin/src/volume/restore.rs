@@ -6,8 +6,7 @@ mod back;
 mod choice;
 mod trash;
 
-use std::time::Duration;
-
+use heliofs_proto::text::period;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Session;
@@ -254,8 +253,7 @@ async fn elsewhere(target: &Target, has_removals: bool) -> String {
             "the volume has no backup either, so look in /.snapshots".to_owned()
         }
         Ok(backup) => {
-            let retention =
-                humantime::format_duration(Duration::from_secs(backup.retention_seconds));
+            let retention = period(backup.retention_seconds);
             format!("the backup keeps deleted files for {retention}: {how}")
         }
         Err(error) => format!("a backup may have it, but its state is unknown ({error}): {how}"),

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use heliofs_admin::volume::clone;
+use heliofs_proto::text::plural;
 
 use crate::locate::connect::Access;
 use crate::locate::paths::in_one_volume;
@@ -37,8 +38,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         return print_result(&cloned);
     }
     output::line(format_args!(
-        "cloned {} entries with {}, sharing their data",
-        cloned.entries,
+        "cloned {} with {}, sharing their data",
+        plural(cloned.entries, "entry", "entries"),
         show_size(cloned.bytes)
     ))
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use heliofs_admin::volume::compact::{self, CompactOptions};
 use heliofs_proto::ids::Ino;
+use heliofs_proto::text::plural;
 
 use crate::locate::connect::Access;
 use crate::locate::passphrase::PassphraseSource;
@@ -46,17 +47,21 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         print_result(&done)?;
     } else {
         output::line(format_args!(
-            "moved data out of {} segments into {} new ones with {}; the old objects are deleted after the deletion grace",
-            done.segments,
-            done.written_segments,
+            "moved data out of {} into {} with {}; the old objects are deleted after the deletion grace",
+            plural(done.segments, "segment", "segments"),
+            plural(done.written_segments, "new one", "new ones"),
             show_size(done.written_bytes)
         ))?;
     }
     match done.first_unreadable {
         None => Ok(()),
         Some((Ino(ino), why)) => Err(Failure::new(format!(
-            "{} extents could not be read and were not moved; the first belongs to inode {ino}: {why}",
-            done.unreadable_extents
+            "{} not moved; the first belongs to inode {ino}: {why}",
+            plural(
+                done.unreadable_extents,
+                "extent could not be read and was",
+                "extents could not be read and were"
+            )
         ))
         .hint("`heliofs fsck --level data` lists the affected files")),
     }

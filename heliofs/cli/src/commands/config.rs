@@ -8,6 +8,7 @@ use clap::Args;
 use heliofs_admin::volume::VolumeInfo;
 use heliofs_admin::volume::config::{self, ConfigOptions};
 use heliofs_admin::volume::storage::StorageKind;
+use heliofs_proto::text::period;
 
 use crate::locate::connect::Access;
 use crate::locate::passphrase::{PassphraseSource, read_key, read_private};
@@ -166,10 +167,7 @@ fn print(volume: VolumeInfo) -> Outcome {
         ),
         ("feature version", volume.core_level.to_string()),
         ("trash days", volume.trash_days.to_string()),
-        (
-            "deletion grace",
-            humantime::format_duration(grace).to_string(),
-        ),
+        ("deletion grace", period(grace.as_secs())),
     ] {
         if !value.is_empty() {
             table.add_row([name.to_owned(), value]);

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use heliofs_admin::volume::Lazy;
 use heliofs_admin::volume::destroy::{self, DestroyOptions, Destroyed, VolumeKind};
+use heliofs_proto::text::plural;
 use meta_client::MetaUrl;
 
 use crate::locate::connect::Access;
@@ -58,9 +59,9 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     if !options.yes {
         let volume = plan.volume();
         let effect = format!(
-            "This permanently destroys {} and its backup, with {} inodes and {}.",
+            "This permanently destroys {} and its backup, with {} and {}.",
             volume.name,
-            volume.used_inodes,
+            plural(volume.used_inodes, "inode", "inodes"),
             units::show_size(volume.used_bytes)
         );
         confirm("destroying a volume", &effect, &volume.name)?;
@@ -92,8 +93,8 @@ fn describe(destroyed: &Destroyed, url: &MetaUrl) -> String {
             format!("destroyed {name} here; its objects stay: {why}{stays_away}")
         }
         (VolumeKind::OwnBucket, None) => format!(
-            "destroyed {name}, deleted {} objects{stays_away}",
-            destroyed.objects_deleted
+            "destroyed {name}, deleted {}{stays_away}",
+            plural(destroyed.objects_deleted, "object", "objects")
         ),
     }
 }

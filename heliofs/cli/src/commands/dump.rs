@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use heliofs_admin::volume::dump::{self, Destination, DumpOptions};
+use heliofs_proto::text::plural;
 
 use crate::locate::connect::Access;
 use crate::locate::resolve::require_whole;
@@ -55,10 +56,10 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     }
     let size = std::fs::metadata(path).map_or(0, |file| file.len());
     output::line(format_args!(
-        "{} at position {}: {} files and directories, {}",
+        "{} at position {}: {}, {}",
         path.display(),
         written.position,
-        written.inodes,
+        plural(written.inodes, "file or directory", "files and directories"),
         units::show_size(size)
     ))?;
     match &options.hold {

@@ -1,5 +1,6 @@
 //! `heliofs format`, which is also `heliofs admin create volume`: creates a volume.
 
+use std::net::{ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 use clap::Args;
@@ -46,8 +47,8 @@ pub(crate) struct Options {
     #[arg(long, value_enum)]
     storage: Option<Storage>,
     /// The bucket: a directory, http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com,
-    /// https://ACCOUNT.blob.core.windows.net/CONTAINER, gs://BUCKET or BUCKET [default for `file`:
-    /// ~/.local/share/heliofs/buckets].
+    /// https://ACCOUNT.blob.core.windows.net/CONTAINER, gs://BUCKET or BUCKET [default if the nodes
+    /// run on this machine: ~/.local/share/heliofs/buckets].
     #[arg(long)]
     bucket: Option<String>,
     /// Spread the objects over N buckets, at most 64. `%d` in --bucket stands for the numbers from
@@ -108,7 +109,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn location(&self) -> Outcome<Location> {
+    fn location(&self, peers: &[String]) -> Outcome<Location> {
         if let Some(name) = &self.block_store {
             return Ok(Location::BlockStore(name.clone()));
         }
@@ -133,10 +134,17 @@ impl Options {
                     Failure::usage("a GCS volume needs --bucket").hint("pass --bucket gs://BUCKET")
                 );
             }
-            (Storage::File, None) => directories::data_home()?
-                .join("buckets")
-                .to_string_lossy()
-                .into_owned(),
+            (Storage::File, None) => {
+                if let Some(remote) = peers.iter().find(|it| !is_on_this_machine(it)) {
+                    let why = format!("a volume at the remote node {remote} needs --bucket");
+                    return Err(Failure::usage(why).hint(
+                        "name a bucket that all nodes and clients can reach; the default is a \
+                         directory on this machine",
+                    ));
+                }
+                let buckets = directories::data_home()?.join("buckets");
+                buckets.to_string_lossy().into_owned()
+            }
         };
         Ok(Location::Bucket(BucketLocation {
             kind,
@@ -147,9 +155,9 @@ impl Options {
         }))
     }
 
-    fn to_format(&self) -> Outcome<FormatOptions> {
+    fn to_format(&self, peers: &[String]) -> Outcome<FormatOptions> {
         Ok(FormatOptions {
-            location: self.location()?,
+            location: self.location(peers)?,
             meta_store: self.meta_store.clone(),
             read_only_credentials: self.read_only_keys.change(),
             capacity_bytes: self.capacity,
@@ -174,12 +182,22 @@ impl Options {
     }
 }
 
+/// Whether `peer` resolves to an address of this machine, which only such an address can be bound to.
+fn is_on_this_machine(peer: &str) -> bool {
+    let mut addresses = peer.to_socket_addrs().into_iter().flatten();
+    addresses.any(|mut address| {
+        address.set_port(0);
+        UdpSocket::bind(address).is_ok()
+    })
+}
+
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let first = options.access.connect(&options.url)?;
     let target = first.target(options.name.as_deref())?;
     // A wrong name is reported before any missing credential.
     format::check_name(&target.volume)?;
-    let created = format::format(&target, &options.to_format()?, &Bars { json }).await?;
+    let wanted = options.to_format(&target.cluster.peers())?;
+    let created = format::format(&target, &wanted, &Bars { json }).await?;
     if json {
         return print_result(&created);
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use heliofs_admin::volume::fsck::{self, Check, FsckOptions, FsckReport, Interrupt, Repair};
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::text::plural;
 
 use crate::locate::buckets::find_keys;
 use crate::locate::connect::{Access, Target};
@@ -198,7 +199,10 @@ fn print(report: &FsckReport, level: Level) -> Outcome {
         }
         let more = damage.files_total - damage.files.len() as u64;
         if more > 0 {
-            output::line(format_args!("  and {more} more files"))?;
+            output::line(format_args!(
+                "  and {}",
+                plural(more, "more file", "more files")
+            ))?;
         }
     }
     for problem in &report.problems {
@@ -206,8 +210,8 @@ fn print(report: &FsckReport, level: Level) -> Outcome {
     }
     if report.dirty_segments > 0 {
         output::line(format_args!(
-            "{} segments are not checked: proxies have not uploaded them yet (if those proxies are lost, use --give-up-dirty)",
-            report.dirty_segments
+            "{} not checked: proxies have not uploaded them yet (if those proxies are lost, use --give-up-dirty)",
+            plural(report.dirty_segments, "segment is", "segments are")
         ))?;
     }
     if report.interrupted {
@@ -223,8 +227,8 @@ fn print(report: &FsckReport, level: Level) -> Outcome {
         ));
     }
     output::line(format_args!(
-        "{volume}: {} segments with {}, {} damaged, {} repaired",
-        report.segments,
+        "{volume}: {} with {}, {} damaged, {} repaired",
+        plural(report.segments, "segment", "segments"),
         show_size(report.bytes),
         report.damages.len(),
         show_size(report.repaired_bytes)

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use heliofs_admin::volume::gc::{self, GcOptions};
+use heliofs_proto::text::plural;
 
 use crate::locate::connect::Access;
 use crate::show::failure::Outcome;
@@ -45,13 +46,17 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         return output::stream_json(&found);
     }
     output::line(format_args!(
-        "{} objects: {} live, {} that mounts may still commit, {} in the deletion queue",
-        found.objects, found.live, found.open, found.deleting
+        "{}: {} live, {} that mounts may still commit, {} in the deletion queue",
+        plural(found.objects, "object", "objects"),
+        found.live,
+        found.open,
+        found.deleting
     ))?;
     if found.expired > 0 {
         let expired = found.expired;
         output::line(format_args!(
-            "deleted {expired} objects whose retention had ended"
+            "deleted {} whose retention had ended",
+            plural(expired, "object", "objects")
         ))?;
     }
     for name in found.unknown.iter().chain(&found.foreign).take(SHOWN) {
@@ -59,14 +64,18 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     }
     if !found.unknown.is_empty() {
         output::line(format_args!(
-            "{} objects have ids that this metadata never allocated; it may be older than the bucket",
-            found.unknown_total
+            "{} that this metadata never allocated; it may be older than the bucket",
+            plural(found.unknown_total, "object has an id", "objects have ids")
         ))?;
     }
     if !found.foreign.is_empty() {
         output::line(format_args!(
-            "{} objects have names that are not segment names",
-            found.foreign_total
+            "{}",
+            plural(
+                found.foreign_total,
+                "object has a name that is not a segment name",
+                "objects have names that are not segment names"
+            )
         ))?;
     }
     for leak in &found.leaks {

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use heliofs_admin::volume::info::{ExtentInfo, FileInfo, describe};
+use heliofs_proto::text::plural;
 
 use crate::locate::connect::Access;
 use crate::locate::paths::places;
@@ -64,9 +65,9 @@ fn print(file: &FileInfo) -> Outcome {
     }
     if let Some(summary) = file.summary {
         output::line(format_args!(
-            "contains {} files and {} directories with {} ({} stored)",
-            summary.files,
-            summary.directories,
+            "contains {} and {} with {} ({} stored)",
+            plural(summary.files, "file", "files"),
+            plural(summary.directories, "directory", "directories"),
             show_size(summary.size_bytes),
             show_size(summary.allocated_bytes)
         ))?;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use heliofs_admin::volume::load::{self, Input, LoadMode, LoadOptions};
+use heliofs_proto::text::plural;
 
 use crate::locate::buckets::find_keys;
 use crate::locate::connect::Access;
@@ -95,19 +96,21 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let inodes = loaded.inodes;
     if loaded.drill {
         return output::line(format_args!(
-            "loaded {} as a read-only drill copy with {inodes} files and directories. Next:\n  \
+            "loaded {} as a read-only drill copy with {}. Next:\n  \
              heliofs fsck {url} --level data\n  \
              heliofs mount {url} DIRECTORY\n  \
              heliofs destroy {url}    # leaves the bucket as it is",
             target.volume,
+            plural(inodes, "file or directory", "files and directories"),
             url = target.url
         ));
     }
     output::line(format_args!(
-        "loaded {} with {inodes} files and directories. Next:\n  \
+        "loaded {} with {}. Next:\n  \
          heliofs fsck {url}     # lists files whose objects were deleted since the dump\n  \
          heliofs gc {url}       # finds objects that were created since",
         target.volume,
+        plural(inodes, "file or directory", "files and directories"),
         url = target.url
     ))
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use chrono::{Local, NaiveDateTime};
 use clap::Args;
+use heliofs_proto::text::plural;
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -233,8 +234,8 @@ impl Tally {
         output::line(format_args!("{from}, {:.1} s", took.as_secs_f64()))?;
         if self.left_out > 0 {
             output::line(format_args!(
-                "{} operations are not counted: the access log overflowed",
-                self.left_out
+                "{} not counted: the access log overflowed",
+                plural(self.left_out, "operation is", "operations are")
             ))?;
         }
         let mut table = output::table(["operation", "count", "average", "total"]);

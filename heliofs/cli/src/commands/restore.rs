@@ -6,6 +6,7 @@ use clap::Args;
 use heliofs_admin::backup::{self, ReadOptions};
 use heliofs_admin::volume::restore::{self, Choice, Previewed, Restored, TrashHour};
 use heliofs_proto::task::spawn_boxed;
+use heliofs_proto::text::plural;
 
 use crate::locate::connect::{Access, Target};
 use crate::locate::passphrase::PassphraseSource;
@@ -131,10 +132,10 @@ async fn from_backup(options: &Options, at: &str, json: bool) -> Outcome {
         return print_result(&done);
     }
     output::line(format_args!(
-        "restored {} as it was after the change of {}: {} entries with {}",
+        "restored {} as it was after the change of {}: {} with {}",
         done.path.display(),
         backup::time::show_local(done.time),
-        done.entries,
+        plural(done.entries, "entry", "entries"),
         show_size(done.bytes)
     ))
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use heliofs_admin::volume::snapshot;
+use heliofs_proto::text::plural;
 
 use crate::locate::connect::{Access, Target};
 use crate::locate::paths::{Place, in_one_volume, volume, volume_and_part};
@@ -98,9 +99,9 @@ async fn create(options: CreateOptions, json: bool) -> Outcome {
         return print_result(&created);
     }
     output::line(format_args!(
-        "snapshot {}: {} entries with {}, sharing their data",
+        "snapshot {}: {} with {}, sharing their data",
         created.path,
-        created.entries,
+        plural(created.entries, "entry", "entries"),
         show_size(created.bytes)
     ))?;
     for name in &created.removed {

@@ -11,6 +11,7 @@ use fuse_client::write::staging::conflicts;
 use fuse_client::write::staging::look::{self, Found};
 use heliofs_admin::volume::lookup;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::text::plural;
 use meta_client::Session;
 use serde_json::{Value, json};
 
@@ -370,5 +371,8 @@ fn remove(options: &RemoveOptions, json: bool) -> Outcome {
         let removed = chosen.iter().map(|found| to_json(found, None));
         return output::print_json(&Value::Array(removed.collect()));
     }
-    output::line(format_args!("removed {} records", chosen.len()))
+    output::line(format_args!(
+        "removed {}",
+        plural(chosen.len(), "record", "records")
+    ))
 }

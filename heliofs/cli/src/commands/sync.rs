@@ -13,6 +13,7 @@ use heliofs_admin::sync::{
     self, Access, Action, Change, End, Endpoint, Job, Preserve, PreservingJob, Rules, Summary,
 };
 use heliofs_admin::volume::storage::StorageKind;
+use heliofs_proto::text::plural;
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -261,7 +262,7 @@ async fn copy(options: Options, keys: (Keys, Keys), access: &Access, json: bool)
         ))
         .hint("fix the listed causes and run the command again; only root can preserve every owner, and --no-preserve leaves attributes out")),
         failed => Err(
-            Failure::new(format!("{failed} objects could not be synchronised"))
+            Failure::new(format!("{} could not be synchronised", plural(failed, "object", "objects")))
                 .hint("run the same command to retry them; rename or exclude those whose names were rejected"),
         ),
     }
@@ -307,12 +308,12 @@ fn server(url: &str) -> Option<(StorageKind, &str)> {
 
 fn describe(summary: &Summary) -> String {
     let mut text = format!(
-        "{}copied {} of {} objects ({}), skipped {}",
+        "{}copied {} of {} ({}), skipped {}",
         if summary.dry_run { "dry run: " } else { "" },
         summary.copied,
-        summary.found,
+        plural(summary.found, "object", "objects"),
         show_size(summary.copied_bytes),
-        summary.skipped,
+        summary.skipped
     );
     for (name, count) in [
         ("updated", summary.updated),

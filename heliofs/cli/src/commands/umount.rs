@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use fuse_client::mount::fusermount;
+use heliofs_proto::text::{plural, span};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
@@ -298,9 +299,10 @@ fn wait(note: &MountNote, timeout: Duration) -> Outcome {
         Err(_) => "it may be flushing data, or files in it are open".to_owned(),
     };
     Err(Failure::new(format!(
-        "{} is unmounted, but process {} has not exited within {timeout:?}: {what}",
+        "{} is unmounted, but process {} has not exited within {}: {what}",
         note.mount_point.display(),
         note.pid,
+        span(timeout)
     ))
     .hint(format_args!(
         "it keeps running until all data is flushed{}",
@@ -312,9 +314,10 @@ fn not_stored(missing: &[Missing]) -> String {
     let bytes = missing.iter().map(|file| file.bytes).sum();
     let why = missing.iter().find_map(|file| file.why.as_deref());
     format!(
-        "{} files ({}) are not stored ({}): {}",
-        missing.len(),
+        "{} ({}) {} not stored ({}): {}",
+        plural(missing.len(), "file", "files"),
         units::show_size(bytes),
+        if missing.len() == 1 { "is" } else { "are" },
         why.unwrap_or("it takes too long"),
         fuse_client::listed(missing)
     )

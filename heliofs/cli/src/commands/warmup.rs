@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use blockstore::store::warmup::{Action, Tier};
 use clap::Args;
+use heliofs_proto::text::plural;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::json;
@@ -236,12 +237,16 @@ impl Report {
         }
         let (files, bytes) = (self.files, show_size(self.bytes));
         if options.evict {
-            output::line(format_args!("evicted {files} files with {bytes}"))?;
+            output::line(format_args!(
+                "evicted {} with {bytes}",
+                plural(files, "file", "files")
+            ))?;
         } else {
             let cached = show_size(self.bytes.saturating_sub(self.missing_bytes));
             let state = options.state();
             output::line(format_args!(
-                "{cached} of {bytes} in {files} files are {state}"
+                "{cached} of {bytes} in {} are {state}",
+                plural(files, "file", "files")
             ))?;
             for path in self.incomplete.iter().take(SHOWN) {
                 output::line(format_args!(
@@ -256,11 +261,11 @@ impl Report {
     fn outcome(&self, options: &Options) -> Outcome {
         if let Some(first) = self.failed.first() {
             let count = self.failed.len();
-            return Err(
-                Failure::new(format!("{count} files failed, such as {first}")).hint(
-                    "fix the cause and run the command again; cached data is not downloaded twice",
-                ),
-            );
+            return Err(Failure::new(format!(
+                "{} failed, such as {first}",
+                plural(count, "file", "files")
+            ))
+            .hint("fix the cause and run the command again; cached data is not downloaded twice"));
         }
         if options.evict || self.incomplete.is_empty() {
             return Ok(());
@@ -276,6 +281,10 @@ impl Report {
             }
         };
         let (count, state) = (self.incomplete.len(), options.state());
-        Err(Failure::new(format!("{count} files are not completely {state}")).hint(hint))
+        Err(Failure::new(format!(
+            "{} not completely {state}",
+            plural(count, "file is", "files are")
+        ))
+        .hint(hint))
     }
 }

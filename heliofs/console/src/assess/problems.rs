@@ -1,8 +1,8 @@
-//! Links each problem to the page that says more about it.
+//! The problems as the console lists them, each with the page that says more about it.
 
 pub(crate) use heliofs_admin::health::Problem;
-use heliofs_admin::health::Subject;
 pub(crate) use heliofs_admin::health::problems::{RECOVERY_POINT_MAX, UNFLUSHED_MAX, fullness};
+use heliofs_admin::health::{Command, Subject};
 
 pub(crate) trait ProblemExt {
     fn href(&self) -> Option<String>;
@@ -20,22 +20,108 @@ impl ProblemExt for Problem {
     }
 }
 
+/// Makes the outage of a cluster one problem, which names its symptoms and has their commands.
+pub(crate) fn merge_outages(problems: Vec<Problem>) -> Vec<Problem> {
+    let (mut merged, others): (Vec<_>, Vec<_>) =
+        problems.into_iter().partition(|it| it.kind == "cluster");
+    for problem in others {
+        let is_cause = |it: &&mut Problem| {
+            it.kind == "cluster" && problem.symptom_of.as_ref() == Some(&it.region)
+        };
+        let Some(outage) = merged.iter_mut().find(is_cause) else {
+            merged.push(problem);
+            continue;
+        };
+        outage.detail = format!("{} {}.", outage.detail.trim_end(), problem.title);
+        // The outage has its own commands for a failover. Removing a node needs a leader.
+        let helps = |it: &Command| {
+            matches!(problem.subject, Subject::Cluster) && !it.line.contains(" raft remove ")
+        };
+        for command in problem.commands.iter().filter(|it| helps(it)) {
+            if outage.commands.iter().all(|it| it.line != command.line) {
+                outage.commands.push(command.clone());
+            }
+        }
+    }
+    merged
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::SystemTime;
 
     use heliofs_admin::health::problems::find;
+    use heliofs_proto::mirror::Doing;
     use heliofs_proto::v1::{self, QuotaKind};
 
     use crate::assess::Deployment;
     use crate::fixtures::{backup, deployment, mirror, unreachable, volume};
-    use crate::model::{BackupState, Volume};
+    use crate::model::{BackupState, Node, Reach, Volume};
 
     /// Each problem's title and its first command.
     fn found(all: &Deployment) -> Vec<String> {
         let each = find(all).into_iter();
         each.map(|it| format!("{}: {}", it.title, it.commands[0].line))
             .collect()
+    }
+
+    #[test]
+    fn a_lost_quorum_is_one_problem_that_names_its_symptoms() {
+        let source = with_backup(BackupState::Some(backup(1)));
+        let mut all = deployment(vec![
+            vec![source],
+            vec![mirror("photos", Doing::CutOff.name(), 9000)],
+        ]);
+        let node = |id| Node {
+            id: Some(id),
+            error: (id > 1).then(|| "connection refused".to_owned()),
+            ..Node::default()
+        };
+        all.regions[0].seen.nodes = Arc::new(vec![node(1), node(2), node(3)]);
+        let listed = |all: &Deployment| super::merge_outages(find(all));
+        assert_eq!(
+            listed(&all).len(),
+            4,
+            "each is listed while there is a leader"
+        );
+        all.regions[0].seen.reach = Reach::NoLeader("No node is the leader.".to_owned());
+        let [outage] = &listed(&all)[..] else {
+            panic!("{:?}", listed(&all))
+        };
+        for symptom in [
+            "1 of 3 nodes",
+            "Node 2 of r1",
+            "Node 3 of r1",
+            "is partitioned from r1",
+        ] {
+            assert!(outage.detail.contains(symptom), "{}", outage.detail);
+        }
+        let starts = outage
+            .commands
+            .iter()
+            .filter(|it| it.line.starts_with("systemctl start"));
+        assert_eq!(starts.count(), 1);
+    }
+
+    #[test]
+    fn a_backup_at_the_end_of_a_chain_is_a_problem() {
+        let mut end = mirror("photos", "following", 0);
+        end.extras.backup = BackupState::Some(backup(1));
+        let source = with_backup(BackupState::Some(backup(1)));
+        let problems =
+            |end: &Volume| found(&deployment(vec![vec![source.clone()], vec![end.clone()]]));
+        assert!(problems(&end).is_empty());
+        let writer = v1::RegionAddress {
+            cluster_id: 9,
+            url: "helio://writer/photos".to_owned(),
+        };
+        end.replication.as_mut().unwrap().upstream = Some(v1::Upstream {
+            regions: vec![writer],
+            lag_ms: Some(0),
+            ..v1::Upstream::default()
+        });
+        assert!(problems(&end)[0].ends_with("--of helio://writer/photos"));
     }
 
     fn with_backup(state: BackupState) -> Volume {

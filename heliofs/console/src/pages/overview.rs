@@ -9,7 +9,7 @@ use super::charts::Charts;
 use super::diagram::{self, Branch};
 use super::{Cell, Frame, Section, Table};
 use crate::assess::exposure::{self, DataLoss, Exposure};
-use crate::assess::problems::{Problem, ProblemExt};
+use crate::assess::problems::{Problem, ProblemExt, merge_outages};
 use crate::assess::{Deployment, Level, Region, RegionExt};
 use crate::model::Volume;
 use crate::text;
@@ -52,7 +52,8 @@ struct Group {
 type Exposed<'a> = (&'a Region, &'a Volume, Exposure);
 
 pub(crate) fn page(all: &Deployment) -> Overview {
-    let assessed = Health::of(all);
+    let mut assessed = Health::of(all);
+    assessed.problems = merge_outages(assessed.problems);
     let exposed = all
         .volumes()
         .filter_map(|(region, volume)| Some((region, volume, exposure::of(all, region, volume)?)));

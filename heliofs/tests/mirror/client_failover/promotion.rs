@@ -239,3 +239,26 @@ async fn a_session_that_begins_during_a_handover_waits_for_the_new_source() {
     site.promote(&site.b, &[]);
     assert!(!attaching.await.unwrap().unwrap().welcome().mirror);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_session_begins_at_the_mirror_while_the_source_is_silent() {
+    let mut site = Deployment::start();
+    let mount = site.mount(&site.both(), &[]);
+    let mut file = File::create(mount.join("open")).unwrap();
+    catch_up(&site.a, &site.b, VOLUME);
+    site.a.kill_node(0);
+    file.write_all(b"acknowledged").unwrap();
+    nix::sys::signal::kill(mount.worker(), nix::sys::signal::SIGKILL).unwrap();
+    // The next worker looks for its region for as long as this mount does.
+    let (point, token) = (site.file("point"), site.token.to_str().unwrap());
+    fs::create_dir(&point).unwrap();
+    let late = site
+        .b
+        .run(&["mount", &site.both(), &point, "-d", "--token-file", token]);
+    late.failure(1, "no metadata node responded");
+    site.a.start_node(0);
+    file.sync_all().unwrap();
+    let other = site.mount(&url(&site.a), &[]);
+    assert_eq!(fs::read(other.join("open")).unwrap(), b"acknowledged");
+}

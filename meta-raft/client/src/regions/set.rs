@@ -93,6 +93,9 @@ impl RegionSet {
         if self.has_several() {
             let (regions, reports) = self.survey_after_handover(least.writes).await;
             super::log_silent(&regions, &reports);
+            if let Some(error) = missing_writer(&reports) {
+                return Err(error.clone().into());
+            }
             return pick(&regions, reports, least);
         }
         match least == Reign::default() {
@@ -232,4 +235,17 @@ fn leads<E>(reports: &[Result<Standing, E>]) -> Vec<(usize, &Standing)> {
     reports
         .filter_map(|(index, report)| Some((index, report.as_ref().ok()?)))
         .collect()
+}
+
+/// If no region says that it writes the volume: why one that may do so has not told. A session must
+/// not begin at a mirror then, which would show an older state than the client's host has written.
+fn missing_writer(reports: &Reports) -> Option<&ClusterError> {
+    let (_, best) = greatest(reports)?;
+    let has_told = |error: &&ClusterError| {
+        matches!(error, ClusterError::NotFound(_) | ClusterError::Invalid(_))
+    };
+    let mut errors = reports.iter().filter_map(|it| it.as_ref().err());
+    errors
+        .find(|it| !has_told(it))
+        .filter(|_| !best.reign.writes)
 }

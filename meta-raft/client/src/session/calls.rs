@@ -560,6 +560,18 @@ impl Session {
         Ok(expect_body!(self.read(body).await?, Found, "find")?.0)
     }
 
+    /// Like [`Self::find`] without extents, but it shows a file as a listing does, and waits for no flush.
+    #[doc(hidden)]
+    pub async fn find_listed(&self, directory: Ino, path: Bytes) -> Result<v1::Found, ClientError> {
+        let body = Body::Find(v1::Find {
+            directory: directory.0,
+            path,
+            extents_max: 0,
+        });
+        let response = settle(self.call_with(body, Wish::Report).await?)?;
+        Ok(expect_body!(response, Found, "find")?.0)
+    }
+
     /// Paths of files as keys, in the order of their bytes. As of now, and not to be cached.
     pub async fn list_keys(&self, ask: v1::ListKeys) -> Result<v1::KeyPage, ClientError> {
         let body = Body::ListKeys(ask);

@@ -64,6 +64,8 @@ pub(super) enum Wish {
     ReadLease,
     /// A read lease, unless the leader would have to recall a write delegation.
     SpeculativeLease,
+    /// A writer's report of its file, instead of its flush.
+    Report,
 }
 
 /// An unanswered request.

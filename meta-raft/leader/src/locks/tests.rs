@@ -104,6 +104,19 @@ fn waiters_are_granted_in_order_and_a_cancelled_one_is_not() {
 }
 
 #[test]
+fn open_file_descriptions_of_one_process_may_wait_for_each_other() {
+    let mut table = LockTable::default();
+    let byte = |owner, at| v1::Lock {
+        pid: 9,
+        ..lock(owner, Write, at, at)
+    };
+    table.request(ticket(1, 1), &byte(1, 0));
+    table.request(ticket(1, 2), &byte(2, 1));
+    table.answers(ticket(1, 3), waiting(byte(1, 1)), Waits);
+    table.answers(ticket(1, 4), waiting(byte(2, 0)), Waits);
+}
+
+#[test]
 fn two_owners_that_wait_for_each_other_are_a_deadlock() {
     let mut table = LockTable::default();
     table.request(ticket(1, 1), &lock(1, Write, 0, 0));

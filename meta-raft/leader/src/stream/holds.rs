@@ -78,6 +78,12 @@ impl Wanted {
                     }
                 }
             }
+            Some(response::Body::Found(found)) => {
+                if let Some(attr) = found.attrs.last_mut().filter(|attr| attr.ino == hold.ino) {
+                    queries::overlay(attr, &report);
+                    found.etag.clear();
+                }
+            }
             _ => {}
         }
         None

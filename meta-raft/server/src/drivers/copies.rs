@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::ids::{Position, SegmentId, VolumeId};
 use heliofs_proto::tick::next_tick;
 use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::{Corruption, query};
@@ -44,11 +44,19 @@ async fn step(ctx: &Context, volume: VolumeId) -> Result<Step, Corruption> {
     // A mirror without a bucket of its own waits for its source's copies.
     let shared = regions::source_complete(&ctx.state, &ctx.mirrors, volume);
     let shared = shared.filter(|it| !ctx.state.is_dual(volume) && *it < ctx.position_of(volume));
-    let own = (state.is_filling() && !state.on_demand).then(|| ctx.state.complete(volume));
+    let is_copying = match state.on_demand {
+        true => state.wanted_segments > 0,
+        false => state.is_filling(),
+    };
+    let own = is_copying.then(|| ctx.state.complete(volume));
     let own = own
         .transpose()
         .map_err(|error| Corruption::Store(error.to_string()))?;
-    ctx.mirrors.note_copying(volume, own.or(shared));
+    // Until a first position is complete, every copy is progress.
+    let is_first = own == Some(Position::START);
+    let copied = u64::from(is_first) * (state.copied_segments + state.walked);
+    let progress = own.or(shared).map(|complete| (complete, copied));
+    ctx.mirrors.note_copying(volume, progress);
     if state.walk == 0 {
         return Ok(Step::Idle);
     }

@@ -1,6 +1,7 @@
 //! Forms, grows and shrinks the cluster, moves its leader, tells how it is.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -91,6 +92,8 @@ pub struct RaftAdmin {
     pub(crate) tls: Option<Arc<Tls>>,
     /// See [`super::agreement::Agreement::conflict`].
     pub(crate) conflict: Arc<OnceLock<String>>,
+    /// Whether a [`super::formation::Formation`] runs.
+    pub(crate) has_peers: Arc<AtomicBool>,
 }
 
 fn validity(certificate: &Certificate) -> v1::Validity {
@@ -506,6 +509,7 @@ impl RaftAdmin {
                 (None, Ok(())) => String::new(),
                 (None, Err(fatal)) => why_stopped(fatal),
             },
+            has_peers: self.has_peers.load(Ordering::Relaxed),
             rot: self.state.rot(),
             short_of_room: self.room.is_short(),
             spare_bytes: Some(self.room.spare_bytes()),

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::time::{Duration, Instant};
 
+use heliofs_proto::text::span;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 
@@ -36,7 +37,10 @@ impl FailedVotes {
     }
 
     pub(super) fn timed_out(&self, node: u64, address: &str, limit: Duration) {
-        let why = format!("no response within {limit:?}; check the node, the network and DNS");
+        let why = format!(
+            "no response within {}; check the node, the network and DNS",
+            span(limit)
+        );
         self.record(node, address, &why);
     }
 

@@ -8,6 +8,7 @@ mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -76,6 +77,7 @@ pub struct Formation {
 impl Formation {
     /// `peers` lists all nodes as `host:port`, including this one as it advertises itself.
     pub fn new(admin: RaftAdmin, peers: Vec<String>) -> Self {
+        admin.has_peers.store(true, Ordering::Relaxed);
         Self {
             admin,
             peers,

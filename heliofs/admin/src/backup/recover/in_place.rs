@@ -147,7 +147,11 @@ pub(super) async fn run(
             .iter()
             .any(|it| it.at() > replayed.replica.at().position)
         {
-            return Err(Error::new("that moment has just left the retention period"));
+            return Err(match part.is_set() {
+                true => Error::new("only the backup that this region kept as a mirror has that moment, and it cannot roll a volume back")
+                    .hint("nothing was changed; copy files from it with `heliofs restore --at`, or recover into a new cluster"),
+                false => Error::new("that moment has just left the retention period"),
+            });
         }
         succession.learn(known);
         match &present.fence {

@@ -85,6 +85,12 @@ pub(super) fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorS
         problem.run("Follow that region directly", rejoin(&status.live_writer));
         return;
     }
+    if let Some(source) = mirror
+        .source
+        .filter(|_| matches!(doing, Doing::CutOff | Doing::Retrying))
+    {
+        problem.symptom_of(source);
+    }
     match (doing, status.obstacle()) {
         (Doing::Paused, _) => problem.run(
             "Resume it",
@@ -127,6 +133,22 @@ pub(super) fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorS
     {
         problem.run("Or follow the writer directly", rejoin(&writer.url));
     }
+}
+
+/// A mirror without a backup skips the objects that are freed before their turn.
+pub(super) fn backup_of_chain(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
+    let Some(writer) = status.upstream.as_ref().and_then(|it| it.regions.last()) else {
+        return;
+    };
+    let (name, place) = (&mirror.volume.name, &mirror.region.name);
+    let meta = mirror.region.meta_of(mirror.volume);
+    let title = format!("The backup of {name} in {place} depends on another mirror");
+    list.add(Level::Warning, "backup", title)
+        .detail("That mirror may skip short-lived objects, so moments with such files cannot be restored.")
+        .run(
+            "Follow the writer directly",
+            format!("mirror rejoin {meta} --of {}", text::quote(&writer.url)),
+        );
 }
 
 pub(super) fn comparison(

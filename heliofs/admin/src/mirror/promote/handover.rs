@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use heliofs_proto::ids::Position;
 use heliofs_proto::lineage::is_circular;
 use heliofs_proto::mirror::Doing;
+use heliofs_proto::text::span;
 use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
@@ -164,7 +165,10 @@ pub(super) async fn hand_over(
     let late = match waited.await {
         Ok((true, _)) => return Ok(at),
         Ok((false, applied)) => {
-            format!("the mirror is at {applied} and has not reached {at} within {timeout:?}")
+            format!(
+                "the mirror is at {applied} and has not reached {at} within {}",
+                span(timeout)
+            )
         }
         Err(error) => format!("the mirror no longer responds: {error}"),
     };
@@ -289,7 +293,10 @@ pub(super) async fn seal(
     let late = match waited.await {
         Ok((true, _)) => return Ok(sealed),
         Ok((false, applied)) => {
-            format!("the mirror is at {applied} and has not reached {sealed} within {timeout:?}")
+            format!(
+                "the mirror is at {applied} and has not reached {sealed} within {}",
+                span(timeout)
+            )
         }
         Err(error) => format!("the mirror no longer responds: {error}"),
     };
@@ -342,8 +349,7 @@ pub(super) async fn expect_close(mirror: &Target) -> Result<()> {
             ))
             .hint("a planned promotion needs a mirror that follows: see `heliofs mirror status`"),
             true => Error::new(format!(
-                "the mirror is {lag:?} behind its source: neither region could accept writes until it has caught up; nothing was changed"
-            ))
+                "the mirror is {} behind its source: neither region could accept writes until it has caught up; nothing was changed", span(lag)))
             .hint("wait until `heliofs mirror status` shows a lag of less than 10 s"),
         });
     }

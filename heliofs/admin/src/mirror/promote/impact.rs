@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use heliofs_proto::text::plural;
 use heliofs_proto::v1::{self, TokenKind, admin_object::Is};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
@@ -92,8 +93,8 @@ impl Impact {
                 "writeback",
                 &volume.name,
                 format!(
-                    "proxies have yet to upload {} objects",
-                    volume.dirty_segments
+                    "proxies have yet to upload {}",
+                    plural(volume.dirty_segments, "object", "objects")
                 ),
             );
         }
@@ -221,7 +222,10 @@ impl Impact {
                 ahead => self.add(
                     "mirror",
                     &slot.name,
-                    format!("is {ahead} entries ahead of this one, and {follows}"),
+                    format!(
+                        "is {} ahead of this one, and {follows}",
+                        plural(ahead, "entry", "entries")
+                    ),
                 ),
             }
         }

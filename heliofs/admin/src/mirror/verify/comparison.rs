@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
+use heliofs_proto::text::span;
 use heliofs_proto::v1::{CopyBegin, StoredRecord};
 use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterError, VolumeCopy};
@@ -217,8 +218,7 @@ impl Volumes<'_> {
                 }
                 if Instant::now() > until {
                     return Err(Error::new(format!(
-                        "the source changes too quickly: the source and the mirror were never at the same position within {timeout:?}"
-                    ))
+                        "the source changes too quickly: the source and the mirror were never at the same position within {}", span(timeout)))
                     .hint("upgrade the mirror's nodes, so that they can pause at the source's position"));
                 }
                 continue;

@@ -22,6 +22,9 @@ const READS_MAX: usize = 4;
 /// Listings in flight.
 const LISTS: usize = 4;
 
+/// Requests in flight that ask for one object each.
+const LOOKS: usize = 16;
+
 /// Segments that are in memory at once, which take about 50 MB.
 const BATCH: usize = 1 << 20;
 
@@ -85,7 +88,7 @@ impl Run<'_> {
             let last = live.last().map_or(after, |segment| segment.id);
             findings.segments += live.len() as u64;
             findings.bytes += live.iter().map(|segment| segment.length).sum::<u64>();
-            self.leave_out_unwanted(&mut live).await?;
+            self.leave_out_uncopied(&mut live).await?;
             self.exists(&live, &prefixes, after, findings).await?;
             if self.options.level == Level::Data && findings.stopped_at.is_none() {
                 let missing: BTreeSet<u64> = findings.damages.iter().map(|it| it.id).collect();
@@ -97,28 +100,57 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A replica that copies on demand is not damaged by what it has never copied.
-    async fn leave_out_unwanted(&self, live: &mut Vec<v1::Segment>) -> Result<()> {
-        if self.session.welcome().second.is_none() {
+    /// A bucket is not damaged by what has yet to be copied into it, or was never wanted.
+    async fn leave_out_uncopied(&self, live: &mut Vec<v1::Segment>) -> Result<()> {
+        let Some(source) = self.session.welcome().second.clone() else {
             return Ok(());
-        }
+        };
         let ids: Vec<_> = live.iter().map(|segment| segment.id).collect();
         let found = match self.session.demand(&ids, true).await {
-            // Earlier releases copy everything.
+            // Earlier releases do not tell.
             Err(meta_client::ClientError::Verdict(_)) => return Ok(()),
             found => found?,
         };
-        let has = |all: &[u64], it: &v1::Segment| all.binary_search(&it.id).is_ok();
-        live.retain(|it| {
-            !found.on_demand || !has(&found.lacking, it) || has(&found.quarantined, it)
-        });
+        let mut uncopied = found.lacking;
+        uncopied.retain(|id| found.quarantined.binary_search(id).is_err());
+        if !found.on_demand {
+            uncopied = self.at_source(&source, uncopied).await;
+        }
+        live.retain(|it| uncopied.binary_search(&it.id).is_err());
         if live.len() < ids.len() {
+            let why = match found.on_demand {
+                true => "the mirror copies on demand",
+                false => "copying has not finished",
+            };
             self.progress.note(&format!(
-                "note: the mirror copies on demand; objects that only the source has were not checked: {}",
+                "note: {why}; objects that only the source has were not checked: {}",
                 ids.len() - live.len()
             ));
         }
         Ok(())
+    }
+
+    /// Those of `ids` that reads still get from the source bucket. After a failover it may be lost.
+    async fn at_source(&self, source: &v1::StorageConfig, ids: Vec<u64>) -> Vec<u64> {
+        // A repair from another bucket fetches them.
+        if ids.is_empty() || self.second.is_some() {
+            return Vec::new();
+        }
+        let bucket = match segments::bucket(source, self.prefix).await {
+            Ok(bucket) => bucket,
+            Err(error) => {
+                let note = format!("note: cannot read the source bucket: {error}");
+                self.progress.note(&note);
+                return Vec::new();
+            }
+        };
+        let bucket = &bucket;
+        let each = futures::stream::iter(ids).map(|id| async move {
+            let found = bucket.get_tail(&SegmentId(id).object_name(), 1).await;
+            found.is_ok().then_some(id)
+        });
+        let found = each.buffered(LOOKS).filter_map(std::future::ready);
+        found.collect().await
     }
 
     /// The lengths of those objects of one directory that are among the ascending `live`.

@@ -4,6 +4,7 @@ use clap::Args;
 use heliofs_admin::backup::history::{self, Change, Event};
 use heliofs_admin::backup::time::{show_exact, show_local};
 use heliofs_admin::backup::{Origin, ReadOptions, list, verify};
+use heliofs_proto::text::plural;
 use heliofs_sdk::internal::VolumePath;
 
 use crate::locate::backups::{BucketFlags, is_cluster, origin, read_options};
@@ -106,10 +107,10 @@ pub(super) async fn verify(backup: Backup, json: bool) -> Outcome {
         return print_result(&verified);
     }
     output::line(format_args!(
-        "the backup of {} is sound up to {}: {} files with {} were replayed, and all {} data objects exist",
+        "the backup of {} is sound up to {}: {} with {} were replayed, and all {} data objects exist",
         verified.volume,
         show_local(verified.windows.last().map_or(0, |window| window.to)),
-        verified.files,
+        plural(verified.files, "file", "files"),
         show_size(verified.bytes),
         verified.objects
     ))

@@ -6,6 +6,7 @@ use clap::Args;
 use heliofs_admin::backup::ReadOptions;
 use heliofs_admin::backup::recover::{self, RecoverOptions};
 use heliofs_admin::backup::time::{self, show_exact};
+use heliofs_proto::text::plural;
 
 use crate::commands::load::Takeover;
 use crate::locate::backups::BucketFlags;
@@ -105,10 +106,10 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         };
         for it in &recovery.recovered {
             output::line(format_args!(
-                "recovered {}{kind} up to its change of {}: {} files and directories, {} tokens, stores and proxy groups",
+                "recovered {}{kind} up to its change of {}: {}, {} tokens, stores and proxy groups",
                 it.volume,
                 show_exact(it.time),
-                it.inodes,
+                plural(it.inodes, "file or directory", "files and directories"),
                 it.objects
             ))?;
         }

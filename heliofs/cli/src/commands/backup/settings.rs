@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use heliofs_admin::backup::time::show_local;
 use heliofs_admin::backup::{self, BackupInfo, State, marks, settings};
+use heliofs_proto::text::period;
 use meta_client::MetaUrl;
 use serde_json::json;
 
@@ -190,14 +191,6 @@ fn state_name(state: State) -> &'static str {
         State::Mirror => "at the source",
         State::Expiring => "expiring",
         _ => "off",
-    }
-}
-
-fn period(seconds: u64) -> String {
-    match seconds {
-        86_400 => "1 day".to_owned(),
-        seconds if seconds % 86_400 == 0 => format!("{} days", seconds / 86_400),
-        seconds => humantime::format_duration(Duration::from_secs(seconds)).to_string(),
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use heliofs_admin::mirror::promote::dry_run::{self, Finding, Report};
 use heliofs_admin::mirror::promote::{self, Attempt, Incomplete, Loss, Promoted};
+use heliofs_proto::text::plural;
 use serde_json::json;
 
 use crate::locate::connect::Access;
@@ -222,9 +223,9 @@ fn print_promoted(promoted: &Promoted) -> Outcome {
         return Ok(());
     }
     output::line(format_args!(
-        "{} objects are in the source's bucket only: files that need them are readable only while that bucket is \
+        "{} in the source's bucket only: files that need them are readable only while that bucket is \
          available; `heliofs mirror status --missing` lists the objects",
-        begun.source_only
+        plural(begun.source_only, "object is", "objects are")
     ))
 }
 
@@ -245,8 +246,8 @@ fn print_search(promoted: &Promoted) -> Outcome {
 
 fn print_incomplete(incomplete: &Incomplete) -> Outcome {
     output::line(format_args!(
-        "{} files are not complete here:",
-        incomplete.files
+        "{} not complete here:",
+        plural(incomplete.files, "file is", "files are")
     ))?;
     let shown = incomplete.names.iter().take(SHOWN_MAX);
     let more = incomplete.files - shown.len() as u64;
@@ -292,8 +293,8 @@ fn print_forecast(report: &Report) -> Outcome {
     output::line(format_args!("would be {}", report.loss))?;
     if report.source_only > 0 {
         output::line(format_args!(
-            "{} objects are only in the source bucket, with at least {}",
-            report.source_only,
+            "{} only in the source bucket, with at least {}",
+            plural(report.source_only, "object is", "objects are"),
             crate::show::units::show_size(report.bytes_at_source_only)
         ))?;
         report.incomplete.iter().try_for_each(print_incomplete)?;

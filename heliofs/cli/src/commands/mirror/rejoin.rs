@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use heliofs_admin::mirror::rejoin::{self, Rejoined};
 use heliofs_admin::volume::Lazy;
+use heliofs_proto::text::plural;
 use meta_client::MetaUrl;
 
 use super::At;
@@ -64,14 +65,23 @@ fn print(rejoined: &Rejoined) -> Outcome {
     let (divergent, exported) = (rejoined.divergent_entries, rejoined.exported_entries);
     if let Some(file) = &rejoined.export {
         output::line(format_args!(
-            "{exported} entries that only this region has are in {}",
+            "{} in {}",
+            plural(
+                exported,
+                "entry that only this region has is",
+                "entries that only this region has are"
+            ),
             file.display()
         ))?;
     }
     if divergent > exported {
         output::line(format_args!(
-            "{} entries that only this region had are lost: the changelog no longer has them",
-            divergent - exported
+            "{} lost: the changelog no longer has them",
+            plural(
+                divergent - exported,
+                "entry that only this region had is",
+                "entries that only this region had are"
+            )
         ))?;
     }
     match &rejoined.unstored {

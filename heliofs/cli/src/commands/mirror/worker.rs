@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use heliofs_proto::text::plural;
 use heliofs_proxy::readiness::Readiness;
 use heliofs_sdk::internal::BUILD;
 use heliofs_sdk::internal::copying::{CopyMetrics, WorkerHost};
@@ -153,16 +154,15 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         output::print_json(&as_json(&target.volume, &done))?;
     } else {
         output::line(format_args!(
-            "copied {} objects ({}), {} of them pulled from the source",
-            done.copied_segments,
+            "copied {} ({}), {} of them pulled from the source",
+            plural(done.copied_segments, "object", "objects"),
             show_size(done.copied_bytes),
             show_size(done.pulled_bytes)
         ))?;
     }
     if quarantined > 0 {
         return Err(Failure::damaged(format!(
-            "{quarantined} objects could not be copied from the source bucket"
-        ))
+            "{} could not be copied from the source bucket", plural(quarantined, "object", "objects")))
         .hint("`heliofs mirror status --missing` lists them; `heliofs mirror bucket --retry` retries them"));
     }
     Ok(())

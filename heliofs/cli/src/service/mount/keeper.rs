@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use fuse_client::mount::channel::is_connected;
 use fuse_client::mount::guard::Guard;
+use heliofs_proto::text::span;
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
 
@@ -312,7 +313,7 @@ impl Keeper {
                     Failure::new(format!("the mount is stopping because of {signal}"))
                 }
                 () = sleep(within.saturating_sub(began.elapsed())) => {
-                    Failure::new(format!("the new worker was not ready within {within:.0?}"))
+                    Failure::new(format!("the new worker was not ready within {}", span(within)))
                 }
             };
         };

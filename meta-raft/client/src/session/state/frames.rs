@@ -135,6 +135,7 @@ impl State {
             // A mutation uses this read to wait for the end of the delegation.
             Body::GetAttr(_) => pending.wakes.is_none(),
             Body::Lookup(_) | Body::GetXattr(_) | Body::ListXattr(_) | Body::ListKeys(_) => true,
+            Body::Find(_) => pending.wish == Wish::Report,
             // It only registers a file that is open already.
             Body::Open(_) if pending.caller.is_none() => true,
             Body::Open(_) | Body::GetExtents(_) => self.is_reopening,
