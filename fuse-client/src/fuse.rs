@@ -606,10 +606,12 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let arguments = format_args!("{ino},{},{offset}", data.len());
-        let asked = self.asked(request, Op::Write, arguments);
+        let mut asked = self.asked(request, Op::Write, arguments);
         let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         // What the kernel writes back from mapped pages has its place already.
-        let append = flags.0 & libc::O_APPEND != 0 && !is_mapped;
+        let append = flags.0 & libc::O_APPEND != 0
+            && !is_mapped
+            && self.fs.refresher().may_be_append(ino.0, offset);
         let kernel = self.fs.kernel_side();
         // The crashed process may have appended this data already.
         let is_in_doubt = asked.origin.is_resent() && flags.0 & libc::O_APPEND != 0;
@@ -648,22 +650,33 @@ impl Filesystem for Adapter {
         let passes_pages = is_direct && flags.0 & libc::O_DIRECT == 0;
         // The kernel follows a synchronous write with FSYNC only if it went through the page cache.
         let syncs = is_synchronous && is_direct;
-        let written = if self.requests.abandoned.is_empty() && !passes_pages && !syncs {
+        let commits = is_mapped && kernel.is_mapped_after_close(&file);
+        let written = if self.requests.abandoned.is_empty() && !passes_pages && !syncs && !commits {
             // A full buffer starts an upload.
             let _entered = self.fs.runtime().enter();
             self.fs.try_write(&file, how, data)
         } else {
             None
         };
+        let is_cached = !is_mapped && !is_direct;
         let answer = move |fs: &Fs, written: FsResult<u32>| {
-            if written.is_ok() && !is_mapped && !is_direct {
+            if written.is_ok() && is_cached {
                 fs.refresher().extended(ino.0, end);
             }
             reply::written(reply)(fs, written);
         };
         if let Some(written) = written {
-            answer(&self.fs, written);
-            return self.answered(asked, &written);
+            if !is_cached || self.fs.refresher().confirm_pages(ino.0, &(offset..end)) {
+                answer(&self.fs, written);
+                return self.answered(asked, &written);
+            }
+            let fs = self.fs.clone();
+            return self.run(async move {
+                fs.refresher().repair_pages(ino.0, offset..end).await;
+                asked.met(&written);
+                answer(&fs, written);
+                asked.ended(fs.metrics(), written.is_err());
+            });
         }
         let (caller, data) = (caller(request), Bytes::copy_from_slice(data));
         let scope = Scope::of(Kind::Write).inode(ino).handle(handle);
@@ -673,11 +686,17 @@ impl Filesystem for Adapter {
                 fs.refresher().drop_pages(ino.0, offset).await?;
             }
             let written = fs.write(&file, how, data, caller).await?;
+            if is_cached {
+                fs.refresher().repair_pages(ino.0, offset..end).await;
+            }
             if passes_pages {
                 fs.refresher().wrote_past_pages(ino.0, offset).await;
             }
             if syncs {
                 fs.kernel_side().sync_write(&file).await?;
+            }
+            if commits {
+                fs.kernel_side().commit_closed_pages(&file).await;
             }
             Ok(written)
         });

@@ -31,6 +31,7 @@ use connection::Connection;
 use ending::Orders;
 use fuser::{Config, MountOption, SessionACL};
 use futures::future::BoxFuture;
+use heliofs_proto::text::plural;
 use heliofs_vfs::coherence::Coherence;
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::shutdown::Shutdown;
@@ -89,7 +90,7 @@ pub enum MountError {
         detail: String,
     },
     /// Data was written and could not be stored before the end.
-    #[error("{} files are not stored as they were left, and their unflushed changes are lost: {}", .0.len(), listed(.0))]
+    #[error("{} unflushed changes are lost: {}", plural(.0.len(), "file is not stored as it was left, and its", "files are not stored as they were left, and their"), listed(.0))]
     DataLost(Vec<Unstored>),
     /// The staging folder can't be used.
     #[error(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use heliofs_proto::text::plural;
 pub use heliofs_vfs::handoff::{Crashed, KERNEL_CACHES_FOR, SharedState, Snapshot, inodes_at_risk};
 use heliofs_vfs::shutdown::{Unstored, listed};
 use meta_client::{ClientError, SessionState};
@@ -35,7 +36,7 @@ pub enum PauseError {
     #[error("it is no longer attached to its mount point")]
     Detached,
     /// These files have data that only this process has.
-    #[error("{} files cannot be flushed: {}", .0.len(), listed(.0))]
+    #[error("{} cannot be flushed: {}", plural(.0.len(), "file", "files"), listed(.0))]
     Unflushed(Vec<Unstored>),
     /// Requests are still running.
     #[error("running operations did not finish in time")]

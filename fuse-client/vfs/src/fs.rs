@@ -49,7 +49,7 @@ use crate::recovery::log::operations::QueueLog;
 use crate::recovery::resume::Recovery;
 use crate::recovery::staging::Staging;
 use crate::types::AttrChange;
-use crate::types::NewNode;
+use crate::types::{NewNode, SetTime};
 use crate::upkeep::Upkeep;
 use crate::write::Data;
 use crate::write::whole::{Inlined, Placed};
@@ -200,6 +200,10 @@ impl Fs {
     /// Changes attributes.
     pub async fn set_attr(&self, ino: u64, change: AttrChange, caller: Caller) -> FsResult<Entry> {
         self.names.atime_updates.settled(ino).await;
+        // The kernel writes no pages back while it changes the size.
+        if change.size.is_none() && change.mtime.is_some_and(|it| it != SetTime::Now) {
+            self.kernel.collect_pages(ino).await?;
+        }
         self.names.set_attr(ino, change, caller).await
     }
 
@@ -339,6 +343,9 @@ impl Fs {
         how: SetXattrHow,
         caller: Caller,
     ) -> FsResult<()> {
+        if name == crate::names::xattr::CAPABILITY {
+            self.kernel.collect_pages(ino).await?;
+        }
         self.names.set_xattr(ino, name, value, how, caller).await
     }
 

@@ -6,6 +6,11 @@ use std::collections::HashSet;
 
 /// The numbers in one line of proc_pid_status(5).
 fn status(thread: u32, field: &str) -> Option<Vec<u32>> {
+    let line = status_line(thread, field)?;
+    line.split_whitespace().map(|it| it.parse().ok()).collect()
+}
+
+fn status_line(thread: u32, field: &str) -> Option<String> {
     // In the /proc of another PID namespace, the number is some other thread's.
     if std::fs::read_link("/proc/self").ok()?.to_str()? != std::process::id().to_string() {
         return None;
@@ -14,7 +19,13 @@ fn status(thread: u32, field: &str) -> Option<Vec<u32>> {
     let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
     let status = String::from_utf8_lossy(&status);
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-    line.split_whitespace().map(|it| it.parse().ok()).collect()
+    Some(line.to_owned())
+}
+
+/// Whether a thread has CAP_DAC_OVERRIDE.
+pub(crate) fn overrides_permissions(thread: u32) -> Option<bool> {
+    let effective = u64::from_str_radix(status_line(thread, "CapEff:")?.trim(), 16).ok()?;
+    Some(effective & 0b10 != 0)
 }
 
 /// The supplementary groups of a thread.

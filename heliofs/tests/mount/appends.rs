@@ -366,7 +366,7 @@ fn a_damaged_encrypted_block_does_not_keep_the_others_from_moving() {
     let url = target.volume_url(VOLUME);
     target.run(&["load", &url, dump]).success();
     let compacted = target.run(&["compact", &url, key[0], key[1]]);
-    compacted.failure(1, "1 extents could not be read");
+    compacted.failure(1, "1 extent could not be read");
     assert_eq!(records(&target, "encrypted_inline").len(), 1);
     let reader = Mount::of(&target, VOLUME, &key);
     let read = ["a", "b"].map(|name| fs::read(reader.join(name)).ok());
@@ -386,4 +386,29 @@ fn a_mount_that_stops_with_staged_data_does_not_say_that_it_is_stored() {
     let log = mount.process.log();
     assert!(log.contains("only staged on this host"), "{log}");
     assert!(!log.contains("everything is stored"), "{log}");
+}
+
+/// musl's `pwrite` sets this flag.
+#[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
+fn a_write_that_asks_not_to_append_keeps_its_offset() {
+    let cluster = super::vanishing::without_expiry(1);
+    let mount = cluster.mount("vol");
+    let script = "
+import os, sys
+RWF_NOAPPEND = 0x20
+fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT | os.O_APPEND)
+os.write(fd, b'HEAD0000body')
+os.pwritev(fd, [b'1234'], 4, RWF_NOAPPEND)
+os.write(fd, b'tail')
+os.close(fd)
+";
+    let mut python = std::process::Command::new("python3");
+    python.args(["-c", script]).arg(mount.join("file"));
+    assert!(python.status().unwrap().success());
+    let other = cluster.mount("vol");
+    assert_eq!(
+        std::fs::read(other.join("file")).unwrap(),
+        b"HEAD1234bodytail"
+    );
 }

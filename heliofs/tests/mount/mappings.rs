@@ -93,6 +93,40 @@ check('unmapped')
 }
 
 #[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
+fn other_hosts_find_data_committed_once_it_is_unmapped() {
+    on_two_hosts(
+        "
+unmap(write_mapped('seen'))
+assert os.stat(f'{there}/seen').st_blocks * 512 >= SIZE
+unmap(write_mapped('cut'))
+os.truncate(f'{there}/cut', 1000)
+assert open('cut', 'rb').read() == b'x' * 1000
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
+fn a_time_and_a_capability_that_are_set_after_mapped_stores_stay() {
+    on_two_hosts(
+        "
+CAPABILITY = bytes([1, 0, 0, 2, 0, 32]) + bytes(14)
+pages = write_mapped('dated')
+os.utime('dated', (1000, 1000))
+unmap(pages)
+check('dated')
+assert os.stat(f'{there}/dated').st_mtime == 1000
+pages = write_mapped('capable')
+os.setxattr('capable', 'security.capability', CAPABILITY)
+unmap(pages)
+check('capable')
+assert os.getxattr(f'{there}/capable', 'security.capability') == CAPABILITY
+",
+    );
+}
+
+#[test]
 #[ignore = "needs root and FUSE"]
 fn unlocks_share_one_process_and_commit_only_the_changed_sectors() {
     const SCRIPT: &str = "
@@ -163,4 +197,32 @@ for turn in range(3):
     let mut python = Command::new("python3");
     python.args(["-c", SCRIPT]).arg(&far.path).arg(&near.path);
     assert!(python.status().unwrap().success());
+}
+
+/// Each rename drops the pages of the files below it that may be mapped.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_program_reads_its_own_writes_while_their_pages_are_dropped() {
+    on_two_hosts(
+        "
+import threading
+os.mkdir('0')
+fd, done = os.open('0/file', os.O_RDWR | os.O_CREAT), threading.Event()
+def read():
+    while not done.is_set():
+        os.pread(fd, 64, 0)
+def rename():
+    for n in range(300):
+        os.rename(str(n), str(n + 1))
+    done.set()
+for work in read, read, rename:
+    threading.Thread(target=work, daemon=True).start()
+n = 0
+while not done.is_set():
+    n += 1
+    data = n.to_bytes(8, 'big') * 4096
+    os.pwrite(fd, data, 0)
+    assert os.pread(fd, len(data), 0) == data, n
+",
+    );
 }

@@ -125,3 +125,45 @@ fn a_file_is_freed_before_an_earlier_removal_in_another_volume_ends() {
     let [file, tree] = ["vol", "large"].map(|it| last_reap(&cluster, it));
     assert!(file < tree, "freed the file at {file}, the tree at {tree}");
 }
+
+/// The kernel checks no permissions when the reply to its CREATE is another host's file.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn user_0_without_capabilities_opens_no_private_file_whose_creation_it_has_lost() {
+    let cluster = super::vanishing::without_expiry(1);
+    let mounts =
+        [(); 2].map(|()| crate::support::Mount::of(&cluster, "vol", &["-o", "allow_other"]));
+    let script = "
+import ctypes, os, sys
+here, there = (os.open(it, os.O_RDONLY) for it in sys.argv[1:])
+os.fchmod(here, 0o777)
+go, ready = os.pipe()
+def create(directory, n):
+    return os.open(str(n), os.O_RDWR | os.O_CREAT, 0o600, dir_fd=directory)
+if os.fork() == 0:
+    os.close(ready)
+    os.setuid(1000)
+    while step := os.read(go, 1):
+        try:
+            os.close(create(there, step[0]))
+        except PermissionError:
+            pass
+    os._exit(0)
+header, nothing = (ctypes.c_uint32 * 2)(0x20080522, 0), (ctypes.c_uint32 * 6)()
+assert ctypes.CDLL(None).capset(header, nothing) == 0
+for n in range(200):
+    os.write(ready, bytes([n]))
+    try:
+        with open(create(here, n)) as file:
+            assert os.fstat(file.fileno()).st_uid == 0, n
+    except PermissionError:
+        pass
+os.close(ready)
+assert os.wait()[1] == 0
+";
+    let mut python = std::process::Command::new("python3");
+    python
+        .args(["-c", script])
+        .args(mounts.iter().map(|it| &it.path));
+    assert!(python.status().unwrap().success());
+}

@@ -26,6 +26,7 @@ mod bind_mounts;
 mod dentries;
 mod followed;
 mod pins;
+mod refills;
 mod removed;
 mod revoke;
 mod shared;
@@ -35,6 +36,7 @@ pub(crate) mod view;
 use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -492,7 +494,30 @@ impl Coherence {
     /// has the inode.
     pub(crate) fn invalidate_now(&self, ino: u64, pages: Option<u64>) -> bool {
         let offset = pages.map_or(-1, u64::cast_signed);
-        self.notify_now(ino, |device| device.outdate(ino, offset))
+        self.notify_now(ino, |device| self.notify_outdated(device, ino, offset))
+    }
+
+    /// Drops the pages that overlap `range`, on this thread.
+    pub(crate) fn drop_range_now(&self, ino: u64, range: Range<u64>) -> bool {
+        self.notify_now(ino, |device| self.drop_range(device, ino, range))
+    }
+
+    /// Like [`Device::outdate`].
+    fn notify_outdated(&self, device: &Device, ino: u64, offset: i64) -> std::io::Result<()> {
+        match u64::try_from(offset) {
+            Ok(offset) => self.drop_range(device, ino, offset..u64::MAX),
+            Err(_) => device.outdate(ino, offset),
+        }
+    }
+
+    /// Every drop of pages comes through here, so that a write can tell what may have overtaken it.
+    fn drop_range(&self, device: &Device, ino: u64, range: Range<u64>) -> std::io::Result<()> {
+        let number = self.views.get(ino).map(|mut it| it.refills.drop_begins());
+        let dropped = device.drop_pages(ino, &range);
+        if let Some((number, mut view)) = number.zip(self.views.get(ino)) {
+            view.refills.drop_ends(number, range);
+        }
+        dropped
     }
 
     /// See [`Device::raise_size`].
@@ -618,7 +643,7 @@ impl Coherence {
     /// it knows the inode.
     fn tell_inode(&self, device: &Device, ino: u64, offset: i64) -> std::io::Result<()> {
         loop {
-            match device.outdate(self.translate(ino), offset) {
+            match self.notify_outdated(device, self.translate(ino), offset) {
                 Err(error)
                     if error.kind() == ErrorKind::NotFound
                         && self.told.lock().has(ino, Instant::now()) =>

@@ -6,6 +6,7 @@ mod store;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
 use nix::sys::prctl;
@@ -54,12 +55,18 @@ impl Device {
     ///
     /// Errors: `NotFound` if it does not know the inode.
     pub fn outdate(&self, ino: u64, offset: i64) -> io::Result<()> {
-        let send = || (&self.0).write_all(&message(ino, offset));
-        if offset < 0 {
-            send()
-        } else {
-            waiting_for_pages(send)
+        match u64::try_from(offset) {
+            Ok(offset) => self.drop_pages(ino, &(offset..u64::MAX)),
+            Err(_) => (&self.0).write_all(&message(ino, offset, 0)),
         }
+    }
+
+    /// The kernel forgets attributes, and the pages that overlap `range`.
+    pub(crate) fn drop_pages(&self, ino: u64, range: &Range<u64>) -> io::Result<()> {
+        // A length of 0 means all pages up to the end.
+        let length = i64::try_from(range.end - range.start).unwrap_or(0);
+        let message = message(ino, range.start.cast_signed(), length);
+        waiting_for_pages(|| (&self.0).write_all(&message))
     }
 
     /// Raises the kernel's size of a file to at least `size`, without touching its pages. It waits
@@ -85,9 +92,9 @@ fn waiting_for_pages(send: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     sent
 }
 
-fn message(ino: u64, offset: i64) -> Vec<u8> {
-    // No request is answered, and the pages up to the end are meant.
-    let (request, length) = (0u64, 0i64);
+fn message(ino: u64, offset: i64, length: i64) -> Vec<u8> {
+    // No request is answered.
+    let request = 0u64;
     [
         &(LENGTH as u32).to_ne_bytes()[..],
         &INVAL_INODE.to_ne_bytes(),

@@ -11,7 +11,7 @@ use super::refresh::Caching;
 use crate::cache::coherence::view::{Access, access};
 use crate::errno::{Errno, FsResult};
 use crate::names::xattr::ACL_ACCESS;
-use crate::process::groups_of;
+use crate::process::{groups_of, overrides_permissions};
 use crate::types::Caller;
 
 /// Tags of ACL entries. Source: linux/posix_acl.h.
@@ -107,11 +107,11 @@ impl Kernel {
         caller: Caller,
         is_retry: bool,
     ) -> FsResult<()> {
-        if caller.uid == 0 {
-            return Ok(());
-        }
+        // User 0 may lack its capabilities. If /proc does not tell, the kernel decides after ESTALE.
+        let is_privileged =
+            caller.uid == 0 && overrides_permissions(caller.pid).unwrap_or(is_retry);
         let directory = self.names.get_attr(parent).await?.attr;
-        if self.may_open(file, (read, write), caller).await?
+        if (is_privileged || self.may_open(file, (read, write), caller).await?)
             && !is_protected(&directory, file, caller)
         {
             return Ok(());

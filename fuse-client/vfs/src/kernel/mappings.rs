@@ -4,10 +4,13 @@
 //! the kernel, also after its `close`, until a RELEASE for which no program waits.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::{BoxFuture, join_all};
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::FileKind;
+use tokio::sync::oneshot;
 
 use super::{Kernel, file_lease};
 use crate::errno::{Errno, FsResult};
@@ -117,8 +120,40 @@ impl Kernel {
         }
     }
 
-    /// Before a link or a rename publishes the file: takes its dirty pages from the kernel, which
-    /// writes a page back before it drops it. A probe would wait for the locks of that call.
+    /// Whether the mapped pages that arrive now may be followed by no `close`.
+    pub(crate) fn is_mapped_after_close(&self, inode: &Arc<Inode>) -> bool {
+        inode.state().mapping.closed_at.is_some() && !self.data.may_defer(inode)
+    }
+
+    /// Delays the reply to a write of such pages until they are committed, so that `munmap` and a
+    /// program's exit do what its `close` could not. Both wait for all of the file's writes, so it
+    /// is enough to delay the newest one, and the others keep the uploads busy.
+    pub(crate) async fn commit_closed_pages(&self, inode: &Arc<Inode>) {
+        let (newest, superseded) = oneshot::channel();
+        {
+            let mut state = inode.state();
+            // The flusher keeps trying, and the RELEASE makes other hosts wait.
+            if state.data.health.trouble().is_some() {
+                return;
+            }
+            state.mapping.newest_write = Some(newest);
+        }
+        let commit = async {
+            drop(inode.changing.lock().await);
+            let (data, inode) = (self.data.clone(), inode.clone());
+            // A flush must not be dropped half-way.
+            let flush = async move { data.flush(&inode).await };
+            self.cx.runtime.spawn_boxed(flush).await
+        };
+        tokio::select! {
+            _ = superseded => {}
+            outcome = commit => tracing::trace!(ino = inode.ino, ?outcome, "flushed mapped pages"),
+        }
+    }
+
+    /// Before a call publishes the file, or sets what a later write would undo: takes its dirty
+    /// pages from the kernel, which writes a page back before it drops it. A probe would wait for
+    /// the locks of that call.
     pub(crate) async fn collect_pages(&self, ino: u64) -> FsResult<()> {
         if self.may_have_dirty_pages(ino) {
             self.refresher.drop_pages(ino, 0).await?;

@@ -13,6 +13,7 @@ mod replies;
 
 use std::collections::HashMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
@@ -35,6 +36,10 @@ use crate::context::Context;
 use crate::errno::{Errno, FsResult};
 use crate::names::Names;
 use crate::types::Entry;
+
+/// How long a write waits for the drop of its pages. If its last page was not cached, the kernel
+/// keeps that one locked until the reply, and no read can have filled it.
+const REPAIR_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a refresh keeps trying while other changes overtake it.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -186,6 +191,29 @@ impl Refresher {
     pub async fn drop_pages(self: &Arc<Self>, ino: u64, offset: u64) -> FsResult<()> {
         let dropped = self.blocking(move |it| it.cx.coherence.invalidate_now(ino, Some(offset)));
         dropped.await.map(drop)
+    }
+
+    /// Whether the pages of a buffered write are sure to have its data. Otherwise
+    /// [`Self::repair_pages`] has to come before the reply.
+    pub fn confirm_pages(&self, ino: u64, write: &Range<u64>) -> bool {
+        self.view(ino, |view| {
+            let is_right = view.refills.overtaken(write).is_none();
+            if is_right {
+                view.refills.written();
+            }
+            is_right
+        })
+    }
+
+    /// Drops the pages of a buffered write that a read may have filled with older data.
+    pub async fn repair_pages(self: &Arc<Self>, ino: u64, write: Range<u64>) {
+        if let Some(range) = self.view(ino, |view| view.refills.overtaken(&write)) {
+            crate::cancel::too_late();
+            let dropped = self.blocking(move |it| it.cx.coherence.drop_range_now(ino, range));
+            let outcome = tokio::time::timeout(REPAIR_WAIT, dropped).await;
+            tracing::trace!(ino, ?outcome, "dropped the pages of a write");
+        }
+        self.view(ino, |view| view.refills.written());
     }
 
     /// Keeps a file that is open for writing up to date. Its programs cannot wait for a refresh,

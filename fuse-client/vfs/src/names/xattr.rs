@@ -18,7 +18,7 @@ use crate::types::Caller;
 
 pub(crate) const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
 const ACL_DEFAULT: &[u8] = b"system.posix_acl_default";
-pub(super) const CAPABILITY: &[u8] = b"security.capability";
+pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
 /// Flags of setxattr.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -83,15 +83,10 @@ impl InlinePolicy {
 
     /// The size of the largest file that stays inline for good, in bytes.
     pub(crate) fn inline_bytes_max(&self) -> u64 {
-        match self.is_encrypted && !self.awaits_inline_encryption() {
+        match self.is_encrypted {
             true => 0,
             false => INLINE_BYTES_MAX as u64,
         }
-    }
-
-    /// Whether the volume is encrypted, but its feature version still keeps small files inline.
-    pub(crate) fn awaits_inline_encryption(&self) -> bool {
-        self.is_encrypted && !self.has_feature_version(Feature::NoPlaintextInline)
     }
 
     /// Whether the volume has `wanted`. Asks the cluster unless that is known.

@@ -1,7 +1,10 @@
 //! Small files of encrypted volumes never reach the metadata nodes in clear text.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
+use heliofs_proto::v1::{self, command::Op};
+use meta_client::{Session, SessionOptions, Token};
 use object_store::ObjectStoreExt;
 
 use super::{ROOT, VOLUME, chmod, cluster, finds, shell};
@@ -19,6 +22,34 @@ fn format(cluster: &Cluster) -> String {
         &["--encrypt", "--compress", "zstd", "--passphrase-file", path],
     );
     path.to_owned()
+}
+
+/// Writes a file as the clients of earlier releases did.
+fn commit_plaintext(cluster: &Cluster, ino: u64, text: &'static str) {
+    let file = v1::FileCommit {
+        ino,
+        extents: vec![v1::Extent {
+            length: text.len() as u64,
+            inline_bytes: text.into(),
+            ..v1::Extent::default()
+        }],
+        ..v1::FileCommit::default()
+    };
+    let commit = Op::Commit(v1::Commit {
+        files: vec![file],
+        ..v1::Commit::default()
+    });
+    let options = SessionOptions {
+        volume: VOLUME.to_owned(),
+        ..SessionOptions::default()
+    };
+    let token = Token::from_file(&cluster.token_file).unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let nodes = meta_client::Cluster::from_url(&cluster.url().parse().unwrap(), token);
+        let session = Session::attach(nodes, options).await.unwrap();
+        session.mutate(v1::Caller::default(), commit).await.unwrap();
+        session.detach().await;
+    });
 }
 
 fn inline_extents(cluster: &Cluster) -> usize {
@@ -93,20 +124,20 @@ fn no_writer_stores_a_small_file_in_clear_text() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_running_mount_encrypts_once_the_version_is_raised_and_keeps_old_inline_data() {
+fn a_mount_encrypts_at_every_feature_version_and_keeps_old_inline_data() {
     let cluster = cluster(&["--keep-core-level"]);
     let (url, passphrase) = (cluster.volume_url(VOLUME), format(&cluster));
     let key = ["--passphrase-file", &passphrase];
     let mount = Mount::of(&cluster, VOLUME, &key);
-    shell(ROOT, &mount.path, "printf clear-before- >file; sync file").success();
+    shell(ROOT, &mount.path, "printf classified >new; touch file").success();
+    assert_eq!(inline_extents(&cluster), 0);
+    let ino = fs::metadata(mount.join("file")).unwrap().ino();
+    commit_plaintext(&cluster, ino, "clear-before-");
     assert!(finds(ROOT, &cluster.directory, "clear-before-"));
 
     cluster
         .run(&["config", &url, "--core-level", "12"])
         .success();
-    mount
-        .process
-        .wait_for_line("small files are encrypted from now on");
     shell(ROOT, &mount.path, "printf classified >>file; sync file").success();
     assert!(!finds(ROOT, &cluster.directory, "classified"));
     assert_eq!(inline_extents(&cluster), 1);

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use heliofs_proto::v1;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
+use super::refills::Refills;
+
 /// How long after another host's last change new handles of a file bypass the page cache.
 const SHARED_FOR: Duration = Duration::from_secs(30);
 
@@ -83,6 +85,7 @@ pub(crate) struct View {
     pub(crate) is_in_use: bool,
     /// The handles whose O_TRUNC the kernel may still apply over the writes of other handles.
     truncating: Vec<u64>,
+    pub(crate) refills: Refills,
 }
 
 impl Default for View {
@@ -106,6 +109,7 @@ impl Default for View {
             is_locked: false,
             is_in_use: false,
             truncating: Vec::new(),
+            refills: Refills::default(),
         }
     }
 }
@@ -128,6 +132,11 @@ impl View {
 
     pub(crate) fn most(&self) -> u64 {
         self.most
+    }
+
+    /// Whether the kernel's size is surely not `size`.
+    pub(crate) fn rules_out(&self, size: u64) -> bool {
+        !self.is_doubted && self.truncating.is_empty() && !(self.least..=self.most).contains(&size)
     }
 
     /// The file may have changed in a way that did not pass through the kernel.

@@ -46,7 +46,12 @@ impl Refresher {
     ) -> FsResult<Vec<Bytes>> {
         file.read_ahead.lock().set_feeds_kernel(read.fills_pages);
         let (ino, mut deadline) = (file.inode.ino, None);
-        self.view(ino, |view| view.is_in_use |= read.fills_pages);
+        self.view(ino, |view| {
+            view.is_in_use |= read.fills_pages;
+            if read.fills_pages && view.has_writer(Writer::Cached) {
+                view.refills.read(read.offset..read.offset + read.length);
+            }
+        });
         loop {
             let pieces = self
                 .names

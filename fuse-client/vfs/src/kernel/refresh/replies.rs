@@ -120,6 +120,12 @@ impl Refresher {
         refreshed == Ok(Ok(()))
     }
 
+    /// Whether a write at `offset` can be an append, which the kernel makes at its size. A
+    /// descriptor with O_APPEND also writes elsewhere, if the call has RWF_NOAPPEND.
+    pub fn may_be_append(&self, ino: u64, offset: u64) -> bool {
+        self.view(ino, |view| !view.rules_out(offset))
+    }
+
     /// A write through `handle` may raise the kernel's size to `end`.
     pub fn extending(&self, ino: u64, handle: u64, end: u64) {
         self.view(ino, |view| {
