@@ -8,9 +8,10 @@ use std::process::Command;
 
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 
-use super::{Gateway, VOLUME, put_in_parts, volume, wait};
+use super::served::expect;
+use super::{Gateway, VOLUME, gateway_alone, put_in_parts, volume, wait};
 use crate::support::cluster::run;
-use crate::support::noise;
+use crate::support::{Mount, Outage, noise};
 
 fn set(program: &str, arguments: &[&str], path: &Path) {
     run(Command::new(program).args(arguments).arg(path)).success();
@@ -249,5 +250,22 @@ fn listings_leave_out_unfinished_copies_unless_the_prefix_names_them() {
     assert_eq!(named.unwrap().objects.len(), 1);
     assert_eq!(gateway.ask("PUT", "bucket/a/.heliofs-sync.2", &[]).0, 400);
     assert_eq!(gateway.ask("DELETE", "bucket/.heliofs-sync.1", &[]).0, 204);
+    mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_listing_does_not_depend_on_a_link_whose_target_cannot_be_flushed() {
+    let (cluster, gateway) = gateway_alone(&[]);
+    let mount = Mount::of(&cluster, VOLUME, &["--io-timeout", "1s"]);
+    symlink("out", mount.join("bucket/latest")).unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let mut file = File::create(mount.join("bucket/out")).unwrap();
+    file.write_all(&noise(300_000, 1)).unwrap();
+    assert_eq!(nix::unistd::close(file), Err(nix::errno::Errno::EIO));
+    let listed = gateway.ask("GET", "bucket?list-type=2", &[]);
+    assert_eq!(listed.1.matches("<Size>300000<").count(), 2, "{listed:?}");
+    expect(listed, 200, &["<Key>latest</Key>", "<Key>out</Key>"]);
+    outage.end();
     mount.unmount();
 }

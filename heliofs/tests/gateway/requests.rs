@@ -209,6 +209,12 @@ fn errors_have_the_codes_of_s3_and_a_request_id() {
             &["MaxMessageLengthExceeded", "connection: close"],
         );
     }
+    let empty = ["-H", "Expect: 100-continue", "--data-binary", ""];
+    expect(
+        gateway.ask_with("PUT", "bucket/empty", &empty),
+        200,
+        &["connection: close"],
+    );
     let delete = "<Delete><Object><Key>file</Key></Object></Delete>";
     let damaged = ["-d", delete, "-H", "content-md5: XUFAKrxLKna5cZ2REBfFkg=="];
     expect(

@@ -132,11 +132,15 @@ async fn observe(
         request.method().to_string(),
         request.uri().path().to_owned(),
     );
-    let has_body = request.headers().contains_key(EXPECT) || !request.body().is_end_stream();
+    let (expects, is_empty) = (
+        request.headers().contains_key(EXPECT),
+        request.body().is_end_stream(),
+    );
     let mut response = next.run(request).await;
     // A rejected body may be unread. hyper then closes the connection without saying so, or takes
     // the next request of a client that waited for `100 Continue` for that body.
-    if has_body && !response.status().is_success() {
+    // An empty body gets no `100 Continue`, after which botocore misreads the next response.
+    if expects && is_empty || !is_empty && !response.status().is_success() {
         let close = HeaderValue::from_static("close");
         response.headers_mut().insert(CONNECTION, close);
     }

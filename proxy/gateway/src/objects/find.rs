@@ -89,6 +89,21 @@ impl Object {
 impl Objects {
     /// Errors: `NoBucket`, `NotFound`.
     pub async fn find(&self, bucket: &str, key: &str) -> Result<Object, Error> {
+        self.find_with(bucket, key, Some(EXTENTS)).await
+    }
+
+    /// Like [`Self::find`], for a caller that does not depend on the content. Asking for extents is
+    /// an open, which waits for the file's writers and fails if they cannot flush.
+    pub(crate) async fn look_up(&self, bucket: &str, key: &str) -> Result<Object, Error> {
+        self.find_with(bucket, key, None).await
+    }
+
+    async fn find_with(
+        &self,
+        bucket: &str,
+        key: &str,
+        extents: Option<u32>,
+    ) -> Result<Object, Error> {
         let base = self.base(bucket)?;
         let Ok(key) = Key::parse(key) else {
             self.bucket(bucket).await?;
@@ -97,7 +112,10 @@ impl Objects {
         let mut names = key.names;
         for _ in 0..=LINKS_MAX {
             let path = [&base[..], &names].concat().join(&b'/');
-            let found = self.session().find(Ino::ROOT, path.into(), EXTENTS).await?;
+            let found = match extents {
+                Some(max) => self.session().find(Ino::ROOT, path.into(), max).await?,
+                None => self.session().find_listed(Ino::ROOT, path.into()).await?,
+            };
             // The root comes first.
             let there = found.attrs.len().saturating_sub(1);
             let Some(last) = found.attrs.last().copied() else {

@@ -153,7 +153,7 @@ impl Objects {
     ) -> Result<Option<Entry>, Error> {
         let attr = found.attr.unwrap_or_default();
         let object = match attr.kind() {
-            FileKind::Symlink => match self.find(bucket, key).await {
+            FileKind::Symlink => match self.look_up(bucket, key).await {
                 Err(Error::NotFound) => return Ok(None),
                 target => target?,
             },

@@ -158,7 +158,10 @@ impl Swift {
                 Ok(StatusCode::ACCEPTED.into_response())
             }
             "DELETE" => {
-                let object = self.find(container, name).await?;
+                let object = match self.objects.look_up(container, name).await {
+                    Err(Error::NotFound) => self.find(container, name).await?,
+                    found => found?,
+                };
                 let key = key_of(&object, name);
                 self.objects.remove(container, &key, None).await?;
                 Ok(StatusCode::NO_CONTENT.into_response())
