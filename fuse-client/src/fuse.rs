@@ -650,8 +650,7 @@ impl Filesystem for Adapter {
         let passes_pages = is_direct && flags.0 & libc::O_DIRECT == 0;
         // The kernel follows a synchronous write with FSYNC only if it went through the page cache.
         let syncs = is_synchronous && is_direct;
-        let commits = is_mapped && kernel.is_mapped_after_close(&file);
-        let written = if self.requests.abandoned.is_empty() && !passes_pages && !syncs && !commits {
+        let written = if self.requests.abandoned.is_empty() && !passes_pages && !syncs {
             // A full buffer starts an upload.
             let _entered = self.fs.runtime().enter();
             self.fs.try_write(&file, how, data)
@@ -694,9 +693,6 @@ impl Filesystem for Adapter {
             }
             if syncs {
                 fs.kernel_side().sync_write(&file).await?;
-            }
-            if commits {
-                fs.kernel_side().commit_closed_pages(&file).await;
             }
             Ok(written)
         });

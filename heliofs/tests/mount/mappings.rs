@@ -94,20 +94,6 @@ check('unmapped')
 
 #[test]
 #[ignore = "needs root, FUSE and Linux 6.18"]
-fn other_hosts_find_data_committed_once_it_is_unmapped() {
-    on_two_hosts(
-        "
-unmap(write_mapped('seen'))
-assert os.stat(f'{there}/seen').st_blocks * 512 >= SIZE
-unmap(write_mapped('cut'))
-os.truncate(f'{there}/cut', 1000)
-assert open('cut', 'rb').read() == b'x' * 1000
-",
-    );
-}
-
-#[test]
-#[ignore = "needs root, FUSE and Linux 6.18"]
 fn a_time_and_a_capability_that_are_set_after_mapped_stores_stay() {
     on_two_hosts(
         "

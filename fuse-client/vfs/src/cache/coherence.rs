@@ -26,7 +26,7 @@ mod bind_mounts;
 mod dentries;
 mod followed;
 mod pins;
-mod refills;
+pub(crate) mod refills;
 mod removed;
 mod revoke;
 mod shared;

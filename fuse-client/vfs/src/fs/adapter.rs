@@ -148,16 +148,6 @@ impl KernelSide<'_> {
         Ok(pieces)
     }
 
-    /// Whether a write of mapped pages has to be followed by [`Self::commit_closed_pages`].
-    pub fn is_mapped_after_close(self, file: &FileHandle) -> bool {
-        self.0.kernel.is_mapped_after_close(&file.inode)
-    }
-
-    /// Waits until the mapped pages are committed, or a later write of the file waits for that.
-    pub async fn commit_closed_pages(self, file: &FileHandle) {
-        self.0.kernel.commit_closed_pages(&file.inode).await;
-    }
-
     /// Waits until the access time of `ino` reflects the reads that have returned.
     #[doc(hidden)]
     pub async fn settle_atime(self, ino: u64) {

@@ -397,14 +397,6 @@ impl Kernel {
             }
             !state.data.is_empty() && !state.data.is_rejected()
         };
-        // `munmap` has returned without the commit.
-        let is_failing = {
-            let state = inode.state();
-            state.has_closed_mapped_data() && state.data.health.trouble().is_some()
-        };
-        if is_failing && file.is_writable {
-            self.data.protect(inode).await;
-        }
         if unsafe_data
             && self.close_flushes(&file)
             && !self.data.may_defer(inode)

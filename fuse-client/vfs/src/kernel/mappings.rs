@@ -4,13 +4,10 @@
 //! the kernel, also after its `close`, until a RELEASE for which no program waits.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Instant;
 
 use futures::future::{BoxFuture, join_all};
-use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::FileKind;
-use tokio::sync::oneshot;
 
 use super::{Kernel, file_lease};
 use crate::errno::{Errno, FsResult};
@@ -117,37 +114,6 @@ impl Kernel {
     pub(super) fn note_close(&self, inode: &Inode) {
         if self.may_have_dirty_pages(inode.ino) {
             inode.state().mapping.closed_at = Some(Instant::now());
-        }
-    }
-
-    /// Whether the mapped pages that arrive now may be followed by no `close`.
-    pub(crate) fn is_mapped_after_close(&self, inode: &Arc<Inode>) -> bool {
-        inode.state().mapping.closed_at.is_some() && !self.data.may_defer(inode)
-    }
-
-    /// Delays the reply to a write of such pages until they are committed, so that `munmap` and a
-    /// program's exit do what its `close` could not. Both wait for all of the file's writes, so it
-    /// is enough to delay the newest one, and the others keep the uploads busy.
-    pub(crate) async fn commit_closed_pages(&self, inode: &Arc<Inode>) {
-        let (newest, superseded) = oneshot::channel();
-        {
-            let mut state = inode.state();
-            // The flusher keeps trying, and the RELEASE makes other hosts wait.
-            if state.data.health.trouble().is_some() {
-                return;
-            }
-            state.mapping.newest_write = Some(newest);
-        }
-        let commit = async {
-            drop(inode.changing.lock().await);
-            let (data, inode) = (self.data.clone(), inode.clone());
-            // A flush must not be dropped half-way.
-            let flush = async move { data.flush(&inode).await };
-            self.cx.runtime.spawn_boxed(flush).await
-        };
-        tokio::select! {
-            _ = superseded => {}
-            outcome = commit => tracing::trace!(ino = inode.ino, ?outcome, "flushed mapped pages"),
         }
     }
 

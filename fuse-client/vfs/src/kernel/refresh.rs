@@ -31,15 +31,18 @@ pub use self::probes::{PROBE_DIRECTORY, Probe};
 use self::probes::{Probed, Probes, Purpose};
 pub use self::reads::Read;
 pub use self::replies::{Query, Recipient};
+use crate::cache::coherence::refills;
 use crate::cache::coherence::view::{Pages, Version, View, Writer};
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
 use crate::names::Names;
 use crate::types::Entry;
 
-/// How long a write waits for the drop of its pages. If its last page was not cached, the kernel
-/// keeps that one locked until the reply, and no read can have filled it.
+/// How long a write waits for the drop of its pages, which a slow read may have locked.
 const REPAIR_WAIT: Duration = Duration::from_millis(500);
+
+/// The same if the write itself may have locked one, so that the drop ends only after the reply.
+const LOCKED_REPAIR_WAIT: Duration = Duration::from_millis(5);
 
 /// How long a refresh keeps trying while other changes overtake it.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -209,8 +212,13 @@ impl Refresher {
     pub async fn repair_pages(self: &Arc<Self>, ino: u64, write: Range<u64>) {
         if let Some(range) = self.view(ino, |view| view.refills.overtaken(&write)) {
             crate::cancel::too_late();
+            let page = rustix::param::page_size() as u64;
+            let wait = match refills::may_be_locked(&write, page) {
+                Some(locked) if range.end > locked => LOCKED_REPAIR_WAIT,
+                _ => REPAIR_WAIT,
+            };
             let dropped = self.blocking(move |it| it.cx.coherence.drop_range_now(ino, range));
-            let outcome = tokio::time::timeout(REPAIR_WAIT, dropped).await;
+            let outcome = tokio::time::timeout(wait, dropped).await;
             tracing::trace!(ino, ?outcome, "dropped the pages of a write");
         }
         self.view(ino, |view| view.refills.written());

@@ -59,8 +59,20 @@ impl Refills {
     /// The write is about to be acknowledged, and its pages are right.
     pub(crate) fn written(&mut self) {
         self.is_exposed = self.running > 0;
+        self.forget_reads();
+    }
+
+    /// No write is under way that the reads so far could have overtaken.
+    pub(crate) fn forget_reads(&mut self) {
         self.reads.clear();
     }
+}
+
+/// The offset of the page that the kernel keeps locked until the reply to `write`, if it has not
+/// cached that page. Only the last one can be, and only if the write covers a part of it.
+pub(crate) fn may_be_locked(write: &Range<u64>, page: u64) -> Option<u64> {
+    let last = write.end.saturating_sub(1) / page * page;
+    (write.start > last || write.end < last + page).then_some(last)
 }
 
 fn hull(a: Range<u64>, b: Range<u64>) -> Range<u64> {
@@ -85,6 +97,12 @@ mod tests {
         assert_eq!(refills.overtaken(&(0..50)), Some(40..50));
         refills.drop_ends(second, 0..u64::MAX);
         assert_eq!(refills.overtaken(&(0..50)), None);
+    }
+
+    #[test]
+    fn only_a_partial_last_page_may_be_locked() {
+        let found = [0..20, 5..20, 15..20, 0..15].map(|it| may_be_locked(&it, 10));
+        assert_eq!(found, [None, None, Some(10), Some(10)]);
     }
 
     #[test]

@@ -188,6 +188,7 @@ impl View {
     /// size that the writes of other handles have given it since.
     pub(crate) fn emptied(&mut self, handle: u64) {
         self.changed_locally();
+        self.refills.forget_reads();
         (self.least, self.most) = (0, 0);
         if !self.writers.is_empty() {
             self.truncating.push(handle);
@@ -206,6 +207,7 @@ impl View {
     /// The kernel gets `attr` in the reply to a local change, which it always takes.
     pub(crate) fn replaced(&mut self, attr: &v1::Attr) {
         self.extending(attr.size);
+        self.refills.forget_reads();
         (self.least, self.most, self.access) = (attr.size, attr.size, access(attr));
         self.access_if_taken = None;
     }

@@ -54,8 +54,6 @@ pub(crate) struct Mapping {
     pub(crate) closed_at: Option<Instant>,
     /// The dirty data includes such a page.
     has_data: bool,
-    /// Dropping it acknowledges the newest such write, which waits for the commit.
-    pub(crate) newest_write: Option<tokio::sync::oneshot::Sender<()>>,
 }
 
 impl Mapping {
