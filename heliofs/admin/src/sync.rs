@@ -544,10 +544,7 @@ impl Work {
                         }
                         Ok(Some(pair)) => pair,
                     };
-                    let step = match copier.decide(&pair).await {
-                        Ok(step) => step,
-                        Err(failure) => break Err(failure),
-                    };
+                    let step = copier.decide(&pair);
                     let is_new = matches!(pair, Pair::Source(_));
                     let (object, at_source) = match pair {
                         Pair::Source(object) | Pair::Both(object, _) => (object, true),
@@ -764,21 +761,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_update_between_files_sees_a_change_within_one_second() {
-        let root = tempfile::tempdir().unwrap();
-        for (name, content, millis) in [("to", "1", 1100), ("from", "2", 1200)] {
-            let path = root.path().join(name).join("step");
-            fs::create_dir(root.path().join(name)).unwrap();
-            fs::write(&path, content).unwrap();
-            let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(millis);
-            fs::File::open(path).unwrap().set_modified(time).unwrap();
+    async fn an_update_between_files_keeps_the_newer_one_within_one_second() {
+        for (there, millis, expected) in [
+            ("1", 1100, "2"),
+            ("33", 1300, "33"),
+            // Its file system may have only whole seconds.
+            ("4", 1000, "4"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            for (name, content, millis) in [("to", there, millis), ("from", "2", 1200)] {
+                let path = root.path().join(name).join("step");
+                fs::create_dir(root.path().join(name)).unwrap();
+                fs::write(&path, content).unwrap();
+                let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(millis);
+                fs::File::open(path).unwrap().set_modified(time).unwrap();
+            }
+            let rules = Rules {
+                update: true,
+                ..Rules::default()
+            };
+            assert_eq!(sync(root.path(), &[], rules).await, 0);
+            let found = fs::read_to_string(root.path().join("to/step")).unwrap();
+            assert_eq!(found, expected);
         }
-        let rules = Rules {
-            update: true,
-            ..Rules::default()
-        };
-        assert_eq!(sync(root.path(), &[], rules).await, 0);
-        assert_eq!(fs::read(root.path().join("to/step")).unwrap(), b"2");
     }
 
     #[test]

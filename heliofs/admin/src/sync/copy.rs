@@ -1,5 +1,6 @@
 //! [`Copier`]: copies and compares single objects, in bounded memory.
 
+use std::cmp::Ordering;
 use std::path::Path;
 
 use blockstore::StoreError;
@@ -8,13 +9,12 @@ use blockstore::object::plain::{Headers, Part, Upload};
 use blockstore::object::{PlainBucket, PlainObject, RateLimit};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
-use heliofs_sdk::internal::While;
 
 use super::marker;
 use super::overlap::{Cautions, Ends};
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step};
-use super::tree::{Link, Tree, is_absent};
+use super::tree::{Link, Tree};
 
 /// S3 takes 10,000 parts; room for a source that grew.
 const PARTS_MAX: u64 = 9_000;
@@ -66,32 +66,33 @@ fn pieces(bytes: u64) -> impl Iterator<Item = (u64, u64)> {
     (0..bytes.div_ceil(length)).map(move |n| (n * length, length.min(bytes - n * length)))
 }
 
+/// Compares a file's time with its destination's, as finely as that one seems to be stored. A copy
+/// has the time of its source, truncated by its file system.
+fn compare_times(source: i64, destination: i64) -> Ordering {
+    let mut units = (0..=9).rev().map(|digits| 10_i64.pow(digits));
+    let unit = units.find(|it| destination % it == 0).unwrap_or(1);
+    source.div_euclid(unit).cmp(&destination.div_euclid(unit))
+}
+
 impl Copier {
     /// What the rules say about `pair`, with what only files can tell.
-    pub(crate) async fn decide(&self, pair: &Pair) -> heliofs_sdk::Result<Step> {
+    pub(crate) fn decide(&self, pair: &Pair) -> Step {
         let (rules, step) = (&self.rules, self.rules.decide(pair));
         let (Pair::Both(ours, theirs), Some(tree)) = (pair, self.destination.tree()) else {
-            return Ok(step);
+            return step;
         };
-        if step == Step::Copy || rules.ignore_existing {
-            return Ok(step);
+        if rules.force_update || rules.ignore_existing {
+            return step;
         }
-        // Files have times that are finer than seconds.
-        if rules.update && !self.source.is_bucket() && ours.modified > theirs.modified {
-            return Ok(Step::Copy);
+        let has_fine_times = !self.source.is_bucket();
+        match (rules.update).then(|| compare_times(ours.modified, theirs.modified)) {
+            Some(Ordering::Greater) if has_fine_times => Step::Copy,
+            Some(Ordering::Less) if has_fine_times && step == Step::Copy => Step::Skip,
+            Some(Ordering::Less) => step,
+            // The target of a link may be deleted in the same run.
+            _ if rules.delete_dst && !rules.delete_src && tree.was_link(&ours.key) => Step::Copy,
+            _ => step,
         }
-        // The target of a link may be deleted in the same run.
-        let is_kept = rules.update && theirs.modified > ours.modified;
-        if rules.delete_dst && !rules.delete_src && !is_kept && !ours.key.is_empty() {
-            match tree.link(&ours.key).await {
-                Ok(Some(Link::File)) => return Ok(Step::Copy),
-                Err(error) if !is_absent(&error) => {
-                    return Err(error).while_(format_args!("examine {} in DST", ours.key));
-                }
-                _ => {}
-            }
-        }
-        Ok(step)
     }
 
     /// Copies an object that the destination's listing lacks. A listing may turn out to be

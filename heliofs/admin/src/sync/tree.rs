@@ -1,5 +1,6 @@
 //! [`Tree`]: a directory of this machine or of a volume as a place of objects. Keys are paths.
 
+use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -8,6 +9,7 @@ use std::{fs, io};
 use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
 use heliofs_proto::names::is_internal;
+use parking_lot::Mutex;
 use rustix::fs::FileType;
 
 use super::detours::Detours;
@@ -27,6 +29,8 @@ pub(crate) struct Tree {
     /// The directory that the first walk found at `root`.
     walked: Arc<OnceLock<Identity>>,
     detours: Arc<Detours>,
+    /// The keys that a walk has found to be symbolic links to files.
+    links: Arc<Mutex<HashSet<String>>>,
 }
 
 /// What a walk hands out.
@@ -85,6 +89,7 @@ impl Tree {
             root,
             walked: Arc::default(),
             detours: Arc::default(),
+            links: Arc::default(),
         }
     }
 
@@ -195,6 +200,11 @@ impl Tree {
         Ok(())
     }
 
+    /// Whether a walk has found `key` to be a symbolic link.
+    pub(super) fn was_link(&self, key: &str) -> bool {
+        self.links.lock().contains(key)
+    }
+
     /// Keys right below a directory, in reverse order; those of directories end with `/`.
     fn names(
         &self,
@@ -233,7 +243,11 @@ impl Tree {
                 keys.push(format!("{directory}{text}"));
             } else if kind == FileType::Symlink {
                 match self.files.stat(&path.join(&name)) {
-                    Ok(target) if target.is_file() => keys.push(format!("{directory}{text}")),
+                    Ok(target) if target.is_file() => {
+                        let key = format!("{directory}{text}");
+                        self.links.lock().insert(key.clone());
+                        keys.push(key);
+                    }
                     // A tree of links may have no end.
                     Ok(target) if target.is_dir() => ignore("a symbolic link to a directory"),
                     Ok(_) => ignore("a symbolic link to a special file"),
