@@ -390,7 +390,10 @@ impl Follower {
             Source::Same if !has_other_bucket(local, &theirs) => {
                 return self.record_address(local, mirror).await;
             }
-            Source::Same | Source::Successor => return self.switch(local, theirs, cluster).await,
+            Source::Same | Source::Successor => {
+                let is_successor = matches!(verdict, Source::Successor);
+                return self.switch(local, theirs, cluster, is_successor).await;
+            }
             Source::Forked(fork) => format!(
                 "source: {there} has continued from {fork} without this cluster's changes up to \
                  {head}; `heliofs mirror rejoin` exports those changes and follows it, and `heliofs \

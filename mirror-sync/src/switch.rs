@@ -32,6 +32,7 @@ impl Follower {
         local: &v1::Volume,
         theirs: v1::Volume,
         source_cluster: u32,
+        is_successor: bool,
     ) -> Result<(), Failed> {
         let own = self.target.cluster_id().unwrap_or_default();
         // The slot comes first, so that the new source keeps its log during a wait.
@@ -42,7 +43,7 @@ impl Follower {
         let changed = changed_buckets(local, &theirs);
         if let Some((old, new)) = changed {
             self.upstream.hear_of_chain(&self.link(), &theirs).await?;
-            self.expect_filled(local, old, new).await?;
+            self.expect_filled(local, old, new, is_successor).await?;
         }
         let is_loading = local.mirror.as_ref().is_some_and(|it| it.loading != 0);
         if is_loading || !self.target.may_record().await {
@@ -118,13 +119,11 @@ impl Follower {
         local: &v1::Volume,
         old: &v1::StorageConfig,
         new: &v1::StorageConfig,
+        is_successor: bool,
     ) -> Result<(), Failed> {
-        if self
-            .resolved
-            .source
-            .as_ref()
-            .is_some_and(|it| it.by_operator)
-        {
+        // A rejoin names a new source. It says nothing about the buckets that this source gets later.
+        let source = self.resolved.source.as_ref();
+        if is_successor && source.is_some_and(|it| it.by_operator) {
             return Ok(());
         }
         let there = self
@@ -138,9 +137,14 @@ impl Follower {
         if !is_filling || probe::only_new_works(old, new, fence::prefix(local)).await {
             return Ok(());
         }
+        let remedy = if is_successor {
+            "; if the old bucket is lost, `heliofs mirror rejoin` switches now"
+        } else {
+            ""
+        };
         Err(Failed::Waiting(format!(
             "the source {} is still copying objects from the old bucket, which needs a mount or \
-             `heliofs mirror worker` there; if the old bucket is lost, `heliofs mirror rejoin` switches now",
+             `heliofs mirror worker` there{remedy}",
             self.names.url
         )))
     }

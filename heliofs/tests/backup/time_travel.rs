@@ -190,7 +190,7 @@ fn history_names_who_removed_a_tree_and_restore_brings_all_of_it_back() {
         .failure(1, "no mark");
     cluster
         .run(&["restore", path])
-        .failure(1, "the backup keeps deleted files for 1h");
+        .failure(1, "the backup keeps deleted files for 1 h");
     // This machine's zone decides what an abbreviation means, also in the hour that repeats.
     for (zone, meant) in [
         ("CDT", "01:30:00-05:00"),

@@ -63,6 +63,7 @@ check_security() {
     rejects 'not this host' on 10.1.0.9 heliofs init node - <"$SECRETS/west-10.1.0.1.node"
     rejects 'another seal key' on 10.1.0.1 heliofs init node - --force <"$SECRETS/east-10.2.0.1.node"
     rejects 'not empty' on 10.1.0.9 heliofs init mount - /etc <"$SECRETS/west-photos.client"
+    on 10.1.0.9 grep -q needs-source /etc/fstab
     rejects 'another entry' on 10.1.0.9 heliofs init mount - /photos <"$SECRETS/east-photos.client"
 
     # An unrelated volume of the same name must not get the same secret.

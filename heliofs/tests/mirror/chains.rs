@@ -247,6 +247,18 @@ fn the_end_follows_the_middle_to_each_new_bucket_once_that_is_filled() {
         catch_up(&west, &middle, VOLUME);
         if name == "second" {
             copy_all(&middle);
+            let (url, of) = (east.volume_url(VOLUME), middle.volume_url(VOLUME));
+            let token = middle.token_file.to_str().unwrap();
+            east.run(&[
+                "mirror",
+                "rejoin",
+                &url,
+                "--of",
+                &of,
+                "--of-token-file",
+                token,
+            ])
+            .success();
         }
         catch_up(&west, &east, VOLUME);
         let bucket = middle.directory.join(name);

@@ -242,7 +242,7 @@ async fn a_session_that_begins_during_a_handover_waits_for_the_new_source() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn no_session_begins_at_the_mirror_while_the_source_is_silent() {
+fn neither_a_recovery_nor_a_mount_that_needs_the_source_begins_at_the_mirror() {
     let mut site = Deployment::start();
     let mount = site.mount(&site.both(), &[]);
     let mut file = File::create(mount.join("open")).unwrap();
@@ -253,9 +253,15 @@ fn no_session_begins_at_the_mirror_while_the_source_is_silent() {
     // The next worker looks for its region for as long as this mount does.
     let (point, token) = (site.file("point"), site.token.to_str().unwrap());
     fs::create_dir(&point).unwrap();
-    let late = site
-        .b
-        .run(&["mount", &site.both(), &point, "-d", "--token-file", token]);
+    let late = site.b.run(&[
+        "mount",
+        &site.both(),
+        &point,
+        "-d",
+        "--needs-source",
+        "--token-file",
+        token,
+    ]);
     late.failure(1, "no metadata node responded");
     site.a.start_node(0);
     file.sync_all().unwrap();

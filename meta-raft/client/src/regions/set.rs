@@ -30,6 +30,8 @@ struct Inner {
     /// The client has used a source or a former source. This is remembered because a former
     /// source may learn its successor's address only when it rejoins as an ordinary mirror.
     wants_source: AtomicBool,
+    /// See [`RegionSet::require_source`].
+    needs_source: AtomicBool,
     /// The last reason why a new source was unusable, so that it is logged once.
     logged: Mutex<String>,
 }
@@ -42,6 +44,7 @@ impl RegionSet {
             known: Mutex::new(known.collect()),
             discovers: AtomicBool::new(false),
             wants_source: AtomicBool::new(false),
+            needs_source: AtomicBool::new(false),
             logged: Mutex::default(),
         }))
     }
@@ -50,6 +53,13 @@ impl RegionSet {
     /// It is contacted with the former source's token and CA, and joins only if it accepts them.
     pub fn set_discovery(&self, enabled: bool) {
         self.0.discovers.store(enabled, Ordering::Relaxed);
+    }
+
+    /// No session will begin at a mirror while another region is silent. That mirror may show an
+    /// older state than the client's host has written.
+    #[doc(hidden)]
+    pub fn require_source(&self) {
+        self.0.needs_source.store(true, Ordering::Relaxed);
     }
 
     fn discovers(&self) -> bool {
@@ -93,7 +103,9 @@ impl RegionSet {
         if self.has_several() {
             let (regions, reports) = self.survey_after_handover(least.writes).await;
             super::log_silent(&regions, &reports);
-            if let Some(error) = missing_writer(&reports) {
+            if self.0.needs_source.load(Ordering::Relaxed)
+                && let Some(error) = missing_writer(&reports)
+            {
                 return Err(error.clone().into());
             }
             return pick(&regions, reports, least);
@@ -237,8 +249,7 @@ fn leads<E>(reports: &[Result<Standing, E>]) -> Vec<(usize, &Standing)> {
         .collect()
 }
 
-/// If no region says that it writes the volume: why one that may do so has not told. A session must
-/// not begin at a mirror then, which would show an older state than the client's host has written.
+/// If no region says that it writes the volume: why one that may do so has not told.
 fn missing_writer(reports: &Reports) -> Option<&ClusterError> {
     let (_, best) = greatest(reports)?;
     let has_told = |error: &&ClusterError| {

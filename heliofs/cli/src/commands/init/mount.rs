@@ -63,6 +63,8 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
     let mut urls = vec![client.url];
     if !options.options.iter().any(|it| it == "writeback") {
         urls.extend(client.others);
+        // After a power cut, this host may be back before the nodes of its region.
+        mount_options.extend((urls.len() > 1).then(|| "needs-source".to_owned()));
         mount_options.extend(client.is_mirror.then(|| "follow-promotion".to_owned()));
     } else if client.is_mirror || !client.others.is_empty() {
         let note = "with the option writeback, this mount does not follow a promotion";

@@ -58,9 +58,14 @@ impl Serving {
         worker: Worker,
     ) -> Outcome<Attached> {
         let place = note.mount_point.to_string_lossy().into_owned();
+        let (regions, is_recovering) = (regions::collect(regions), !worker.checks_buckets);
+        // A mirror would reject the writes that a crashed worker has left.
+        if self.settings.needs_source || is_recovering && !self.settings.config.read_only {
+            regions.require_source();
+        }
         attach_as(
-            self.setup(!worker.checks_buckets)?,
-            regions::collect(regions),
+            self.setup(is_recovering)?,
+            regions,
             Role::Mount,
             place,
             worker,

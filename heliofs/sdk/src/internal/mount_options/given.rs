@@ -38,6 +38,7 @@ pub struct Settings {
     pub log_file: Option<PathBuf>,
     pub metrics: Option<SocketAddr>,
     pub wait_for_cluster: Duration,
+    pub needs_source: bool,
     pub threads: Option<usize>,
     pub auto_upgrade: bool,
     pub no_keeper: bool,

@@ -194,6 +194,10 @@ const MIRROR: &[Definition] = &[
         .help("Follow promotions without a remount: become writable when this mirror is promoted, \
                and move to the new source when this cluster hands the volume over. The token must \
                be valid in both clusters"),
+    switch("needs-source", |to| to.needs_source = true)
+        .opposite("no-needs-source").mount_only()
+        .help("With several clusters, fail instead of starting read-only at a mirror, whose state \
+               may be older, while another cluster does not respond"),
     value("read-from", "MIRROR", |to, it| {
         to.read_from = (!it.is_empty()).then(|| it.to_owned());
         Ok(())
