@@ -1,7 +1,7 @@
 # The image for the Helm chart. Build it from the repository's root:
 #   docker build -f packaging/Dockerfile -t REGISTRY/heliofs:VERSION .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends clang libclang-dev
 WORKDIR /source
 COPY . .

@@ -24,14 +24,18 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
 
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+
       # The key changes with every commit, because a cache entry cannot be updated.
       - uses: actions/cache@v4
         with:
           path: ~/.cache/heliofs
-          key: heliofs-rust-1.95-${{ hashFiles('Cargo.lock') }}-${{ github.sha }}
+          key: heliofs-rust-1.100-${{ hashFiles('Cargo.lock') }}-${{ github.sha }}
           restore-keys: |
-            heliofs-rust-1.95-${{ hashFiles('Cargo.lock') }}-
-            heliofs-rust-1.95-
+            heliofs-rust-1.100-${{ hashFiles('Cargo.lock') }}-
+            heliofs-rust-1.100-
 
       # The scripts are written for Debian. The tests mount file systems and create network
       # namespaces and loop devices, so they need root and a privileged container. Its /tmp is a
@@ -45,10 +49,12 @@ jobs:
             --volume /tmp \
             --volume "$PWD:/src" \
             --volume "$HOME/.cache/heliofs:/cache" \
+            --volume "$(dirname "$(dirname "$(command -v node)")"):/opt/node:ro" \
             --env HELIOFS_CACHE=/cache \
             --workdir /src \
-            rust:1.95-bookworm \
+            rust:1.100-bookworm \
             bash -ec '
+              export PATH=/opt/node/bin:$PATH
               git config --global --add safe.directory /src
               rustup component add clippy rustfmt
               .ci/run

@@ -56,7 +56,7 @@ jobs:
       # The runner's own libraries are too new for RHEL 9.
       - name: Build the packages and the wheel on Debian 12
         run: |
-          docker run --rm --init --volume "$PWD:/src" --workdir /src rust:1.95-bookworm bash -ec '
+          docker run --rm --init --volume "$PWD:/src" --workdir /src rust:1.100-bookworm bash -ec '
             git config --global --add safe.directory /src
             make package wheel
           '

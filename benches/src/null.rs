@@ -19,8 +19,9 @@ use std::time::Duration;
 use anyhow::Context;
 use fuser::{
     Config, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, WriteFlags,
+    KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request,
+    SecurityContext, WriteFlags,
 };
 use parking_lot::RwLock;
 
@@ -132,9 +133,10 @@ impl Filesystem for Null {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
+        _mode: Mode,
+        _umask: Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let added = self.tree.write().add(parent, name, FileType::Directory);
@@ -149,11 +151,12 @@ impl Filesystem for Null {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _mode: Mode,
+        _umask: Mode,
+        _flags: OpenFlags,
         _kill_suid_gid: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let added = self.tree.write().add(parent, name, FileType::RegularFile);
@@ -242,7 +245,7 @@ impl Filesystem for Null {
         let tree = self.tree.read();
         for (&number, name) in tree.node(ino).by_number.range(offset + 1..) {
             let attr = tree.attr(INodeNo(number));
-            if reply.add(attr.ino, number, name, &TTL, &attr, Generation(0)) {
+            if reply.add(number, name, &TTL, &attr, Generation(0)) {
                 break;
             }
         }

@@ -26,15 +26,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
-    TimeOrNow, WriteFlags,
+    CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, INodeNo,
+    IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite,
+    ReplyXattr, Request, RequestId, SecurityContext, SetAttr, StatxMask, Whence, WriteFlags,
+    XattrFlags,
 };
 use heliofs_proto::v1::FileKind;
 use heliofs_vfs::adapter::{PROBE_DIRECTORY, Query, Read, Recipient};
@@ -49,8 +50,9 @@ use heliofs_vfs::handoff::first_handle;
 use heliofs_vfs::metrics::Op;
 
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
-use arguments::{bytes, caller, kind_of_mode, lock_kind, locking, open_how, set_time};
-pub(crate) use capabilities::HAS_SYNCFS;
+use arguments::{
+    bits, bytes, caller, file_kind, lock_kind, locking, open_how, raw_lock_type, set_time,
+};
 use dispatch::Requests;
 pub(crate) use gate::Gate;
 use scope::{Kind, Scope};
@@ -268,7 +270,6 @@ impl Filesystem for Adapter {
         _request: &Request,
         _ino: INodeNo,
         _handle: Option<FileHandle>,
-        _flags: u32,
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -280,18 +281,8 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         kill_suidgid: bool,
         reply: ReplyAttr,
     ) {
@@ -304,12 +295,12 @@ impl Filesystem for Adapter {
         }
         let caller = caller(request);
         let change = AttrChange {
-            mode: mode.map(|mode| mode & 0o7777),
-            uid,
-            gid,
-            size,
-            atime: atime.map(set_time),
-            mtime: mtime.map(set_time),
+            mode: changes.mode.map(bits),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
+            atime: changes.atime.map(set_time),
+            mtime: changes.mtime.map(set_time),
             kill_suidgid,
             keep_ctime: false,
         };
@@ -323,7 +314,7 @@ impl Filesystem for Adapter {
             reply::attr(reply, Recipient::Changer),
             move |fs| async move {
                 // As a write, ftruncate fails after a lost lock.
-                if let Some(handle) = size.and(handle) {
+                if let Some(handle) = changes.size.and(handle) {
                     fs.file(handle.0)?;
                 }
                 fs.set_attr(ino.0, change, caller).await
@@ -344,24 +335,22 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let kind = match kind_of_mode(mode) {
-            Ok(kind) => kind,
-            Err(error) => {
-                let arguments = format_args!("{parent},{},0{mode:o}", Name(name.as_bytes()));
-                let asked = self.asked(request, Op::MkNod, arguments);
-                self.answered(asked, &Err::<(), _>(error));
-                return reply.error(reply::errno(error));
-            }
-        };
+        // The kernel sends no MKNOD for these.
+        if matches!(kind, FileType::Directory | FileType::Symlink) {
+            let _record = self.unanswered.any(request);
+            return reply.error(fuser::Errno::EINVAL);
+        }
         let node = NewNode {
             rdev,
-            ..NewNode::new(kind, mode & 0o7777, umask)
+            ..NewNode::new(file_kind(kind), bits(mode), bits(umask))
         };
         self.make(Op::MkNod, request, (parent, name), node, reply);
     }
@@ -371,12 +360,13 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let node = NewNode::new(FileKind::Directory, mode & 0o7777, umask);
+        let node = NewNode::new(FileKind::Directory, bits(mode), bits(umask));
         self.make(Op::MkDir, request, (parent, name), node, reply);
     }
 
@@ -395,6 +385,7 @@ impl Filesystem for Adapter {
         link_name: &OsStr,
         target: &Path,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let node = NewNode {
@@ -513,18 +504,20 @@ impl Filesystem for Adapter {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         kill_suidgid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let parent = self.real(parent);
         let (caller, name) = (caller(request), bytes(name));
         let how = open_how(flags, kill_suidgid);
         let exclusive = flags & libc::O_EXCL != 0;
-        let modes = (mode & 0o7777, umask);
+        let modes = (bits(mode), bits(umask));
+        let mode = libc::S_IFREG | modes.0;
         let arguments = format_args!("{parent},{},0{mode:o}", Name(&name));
         let asked = self.asked(request, Op::Create, arguments);
         let answer = reply::created(reply, parent.0, name.clone());
@@ -544,16 +537,18 @@ impl Filesystem for Adapter {
         &self,
         request: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suidgid: bool,
         _owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let parent = self.real(parent);
-        let (caller, modes) = (caller(request), (mode & 0o7777, umask));
+        let (caller, modes) = (caller(request), (bits(mode), bits(umask)));
         let exclusive = flags & libc::O_EXCL != 0;
+        let mode = libc::S_IFREG | modes.0;
         let asked = self.asked(request, Op::Create, format_args!("{parent},,0{mode:o}"));
         self.answer(asked, reply::unnamed(reply), move |fs| async move {
             let created = fs
@@ -874,11 +869,12 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        let ino = self.real(ino);
+        let (ino, flags) = (self.real(ino), flags.bits());
         let (caller, name, value) = (caller(request), bytes(name), Bytes::copy_from_slice(value));
         let arguments = format_args!("{ino},{},{},{flags}", Name(&name), value.len());
         let asked = self.asked(request, Op::SetXattr, arguments);
@@ -951,10 +947,10 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        lock_type: LockType,
         reply: ReplyLock,
     ) {
+        let typ = raw_lock_type(lock_type);
         let arguments = format_args!("{ino},{typ},{start},{end}");
         let asked = self.asked(request, Op::GetLock, arguments);
         self.answer(asked, reply::conflict(reply), move |fs| async move {
@@ -964,7 +960,7 @@ impl Filesystem for Adapter {
                 start,
                 end,
                 flock: false,
-                pid,
+                pid: 0,
             };
             fs.test_lock(ino.0, lock).await
         });
@@ -978,7 +974,7 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        lock_type: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -987,7 +983,7 @@ impl Filesystem for Adapter {
             request,
             (ino, handle),
             (lock_owner, pid),
-            (typ, sleep),
+            (raw_lock_type(lock_type), sleep),
             Some((start, end)),
             reply,
         );
@@ -999,7 +995,7 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         handle: FileHandle,
         lock_owner: LockOwner,
-        typ: i32,
+        lock_type: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -1008,7 +1004,7 @@ impl Filesystem for Adapter {
             request,
             (ino, handle),
             (lock_owner, pid),
-            (typ, sleep),
+            (raw_lock_type(lock_type), sleep),
             None,
             reply,
         );
@@ -1036,10 +1032,10 @@ impl Filesystem for Adapter {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let caller = caller(request);
+        let (caller, mode) = (caller(request), mode.bits());
         let arguments = format_args!("{ino},{mode},{offset},{length}");
         let asked = self.asked(request, Op::Fallocate, arguments);
         let scope = Scope::of(Kind::Change).inode(ino).handle(handle);
@@ -1061,21 +1057,18 @@ impl Filesystem for Adapter {
         request: &Request,
         ino: INodeNo,
         handle: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
+        let (seek, whence) = match whence {
+            Whence::Data => (Seek::Data, libc::SEEK_DATA),
+            Whence::Hole => (Seek::Hole, libc::SEEK_HOLE),
+        };
         let asked = self.asked(request, Op::Lseek, format_args!("{ino},{offset},{whence}"));
         let scope = Scope::of(Kind::Query).inode(ino).handle(handle);
         self.answer_in(scope, asked, reply::offset(reply), move |fs| async move {
-            let file = fs.file(handle.0)?;
-            let seek = match whence {
-                libc::SEEK_DATA => Seek::Data,
-                libc::SEEK_HOLE => Seek::Hole,
-                _ => return Err(Errno::INVAL),
-            };
-            let from = u64::try_from(offset).map_err(|_| Errno::NXIO)?;
-            let to = fs.seek(&file, from, seek).await?;
+            let to = fs.seek(&*fs.file(handle.0)?, offset, seek).await?;
             i64::try_from(to).map_err(|_| Errno::FBIG)
         });
     }
@@ -1091,7 +1084,7 @@ impl Filesystem for Adapter {
         offset_out: u64,
         length: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let caller = caller(request);
         let arguments = format_args!("{ino_in},{offset_in},{ino_out},{offset_out},{length}");
@@ -1101,7 +1094,7 @@ impl Filesystem for Adapter {
             .inode(ino_out)
             .handle(handle_in)
             .handle(handle_out);
-        self.answer_in(scope, asked, reply::written(reply), move |fs| async move {
+        self.answer_in(scope, asked, reply::copied(reply), move |fs| async move {
             let (source, target) = (fs.file(handle_in.0)?, fs.file(handle_out.0)?);
             let copied = fs
                 .copy_range((&source, offset_in), (&target, offset_out), length, caller)

@@ -71,7 +71,12 @@ pub enum Found {
 fn line(file: u64, number: u64) -> [u8; LINE as usize] {
     let mixed = (file ^ number.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut line = [b' '; LINE as usize];
-    for (field, value) in line.chunks_exact_mut(21).zip([file, number, mixed]) {
+    for (field, value) in line
+        .as_chunks_mut::<21>()
+        .0
+        .iter_mut()
+        .zip([file, number, mixed])
+    {
         for (digit, place) in field.iter_mut().zip((0..16).rev()) {
             *digit = b"0123456789abcdef"[(value >> (4 * place)) as usize % 16];
         }

@@ -246,7 +246,7 @@ async fn sync_former_bucket(
         cluster_id: former.cluster_id().await?,
         bucket: Some(second.uuid.clone()),
     };
-    let keeper = Some(keeper).filter(|_| !is_borrowed);
+    let keeper = (!is_borrowed).then_some(keeper);
     let changed = Some(with_format(&theirs, second)).filter(|it| it != second);
     // The update replaces both buckets, so the volume must not have changed during the call.
     if changed.is_none() || !target.volumes().contains(volume) {

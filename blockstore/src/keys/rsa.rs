@@ -11,7 +11,7 @@ use aws_lc_rs::rsa::{
     OAEP_SHA256_MGF1SHA256, OaepPrivateDecryptingKey, OaepPublicEncryptingKey,
     PrivateDecryptingKey, PublicEncryptingKey,
 };
-use pkcs8::{Document, EncryptedPrivateKeyInfo, SecretDocument};
+use pkcs8::{Document, EncryptedPrivateKeyInfoRef, SecretDocument};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::Passphrase;
@@ -55,7 +55,7 @@ impl RsaKey {
                 let passphrase =
                     passphrase.ok_or_else(|| invalid("it has a passphrase, and none was given"))?;
                 let encrypted =
-                    EncryptedPrivateKeyInfo::try_from(document.as_bytes()).map_err(invalid)?;
+                    EncryptedPrivateKeyInfoRef::try_from(document.as_bytes()).map_err(invalid)?;
                 let opened = encrypted
                     .decrypt(passphrase.0.as_bytes())
                     .map_err(|error| StoreError::Denied {

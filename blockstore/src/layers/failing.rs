@@ -16,7 +16,7 @@ use object_store::{
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// How often what goes wrong; each is a probability per request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -173,7 +173,7 @@ impl ObjectStore for FailingStore {
     ) -> Result<PutResult> {
         self.enter()?;
         let (order, one_less) = (Ordering::SeqCst, |left: u64| left.checked_sub(1));
-        if self.denials.fetch_update(order, order, one_less).is_ok() {
+        if self.denials.try_update(order, order, one_less).is_ok() {
             return Err(Error::PermissionDenied {
                 path: location.to_string(),
                 source: "403 injected".into(),

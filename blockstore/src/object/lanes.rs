@@ -63,7 +63,7 @@ impl Lanes {
             (1..=self.max).contains(&open).then_some(open)
         };
         let (set, fetch) = (Ordering::Relaxed, Ordering::Relaxed);
-        self.open.fetch_update(set, fetch, changed).is_ok()
+        self.open.try_update(set, fetch, changed).is_ok()
     }
 }
 

@@ -189,10 +189,8 @@ impl<P: Pager> Listing<P> {
                 continue;
             }
             let key = frame.buffer.front().map(|object| object.key.clone());
-            if let Some(deferred) = frame.deferred.last()
-                && !key.as_deref().is_some_and(|key| deferred.waits_for(key))
-            {
-                let deferred = frame.deferred.pop().expect("it was there a line before");
+            let is_due = |it: &mut Deferred| !key.as_deref().is_some_and(|key| it.waits_for(key));
+            if let Some(deferred) = frame.deferred.pop_if(is_due) {
                 // Put off only because the listing began in the middle; the server has it here itself.
                 let here = key.is_some_and(|key| key.starts_with(&deferred.directory));
                 if !here {

@@ -226,7 +226,9 @@ pub fn decode_footer(
         id,
     )?;
     table
-        .chunks_exact(FRAME_ENTRY_BYTES)
+        .as_chunks::<FRAME_ENTRY_BYTES>()
+        .0
+        .iter()
         .map(|entry| {
             Ok(FrameEntry {
                 frame: FrameNumber(u32_at(entry, 0)),

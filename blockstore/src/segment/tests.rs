@@ -4,7 +4,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use proptest::prelude::*;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 use super::layout::{PAGE_BYTES, PAGE_STRIDE};
 use super::object::{ObjectFault, check_header, check_object, decode_footer};

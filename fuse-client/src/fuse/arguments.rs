@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
-use fuser::{Request, TimeOrNow};
+use fuser::{FileType, LockType, Mode, Request, TimeOrNow};
 use heliofs_proto::v1::{FileKind, LockKind};
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::Caller;
@@ -46,16 +46,29 @@ pub(super) fn open_how(flags: i32, kill_suidgid: bool) -> OpenHow {
     }
 }
 
-/// Kind of the inode that mknod asks for.
-pub(super) fn kind_of_mode(mode: u32) -> FsResult<FileKind> {
-    Ok(match mode & libc::S_IFMT {
-        0 | libc::S_IFREG => FileKind::File,
-        libc::S_IFIFO => FileKind::Fifo,
-        libc::S_IFSOCK => FileKind::Socket,
-        libc::S_IFCHR => FileKind::CharDevice,
-        libc::S_IFBLK => FileKind::BlockDevice,
-        _ => return Err(Errno::INVAL),
-    })
+pub(super) fn bits(mode: Mode) -> u32 {
+    mode.bits().into()
+}
+
+pub(super) fn file_kind(kind: FileType) -> FileKind {
+    match kind {
+        FileType::RegularFile => FileKind::File,
+        FileType::Directory => FileKind::Directory,
+        FileType::Symlink => FileKind::Symlink,
+        FileType::NamedPipe => FileKind::Fifo,
+        FileType::Socket => FileKind::Socket,
+        FileType::CharDevice => FileKind::CharDevice,
+        FileType::BlockDevice => FileKind::BlockDevice,
+    }
+}
+
+/// The access log and the records for the next worker have the kernel's numbers.
+pub(super) fn raw_lock_type(lock_type: LockType) -> i32 {
+    match lock_type {
+        LockType::Read => libc::F_RDLCK,
+        LockType::Write => libc::F_WRLCK,
+        LockType::Unlock => libc::F_UNLCK,
+    }
 }
 
 pub(super) fn lock_kind(kind: i32) -> FsResult<LockKind> {
@@ -81,10 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_what_mknod_and_fcntl_say() {
-        assert_eq!(kind_of_mode(libc::S_IFIFO | 0o644), Ok(FileKind::Fifo));
-        assert_eq!(kind_of_mode(0o644), Ok(FileKind::File));
-        assert_eq!(kind_of_mode(libc::S_IFDIR), Err(Errno::INVAL));
+    fn kinds_are_what_fcntl_says() {
+        assert_eq!(lock_kind(raw_lock_type(LockType::Read)), Ok(LockKind::Read));
         assert_eq!(lock_kind(libc::F_UNLCK), Ok(LockKind::Unlock));
         assert_eq!(lock_kind(77), Err(Errno::INVAL));
     }

@@ -8,12 +8,14 @@ const REQUEST_BYTES_MAX: u32 = 1 << 20;
 /// Requests that the kernel may have under way on its own account (read-ahead, asynchronous I/O).
 const BACKGROUND_MAX: u16 = 128;
 
-/// FUSE_HAS_SYNCFS, which fuser has no name for, and the protocol version that defines it. The kernel
-/// offers it only to a mount with CAP_SYS_ADMIN in the initial user namespace.
-pub(crate) const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
+/// The protocol version that defines FUSE_HAS_SYNCFS. The kernel offers it only to a mount with
+/// CAP_SYS_ADMIN in the initial user namespace.
 const HAS_SYNCFS_SINCE: Version = Version(7, 47);
 
 pub(super) fn negotiate(config: &mut KernelConfig) {
+    // fuser asks for these by default. The first reorders the parts of one write, and a mount that
+    // an earlier release has started has neither.
+    config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
     let wanted = [
         InitFlags::FUSE_ASYNC_READ,
         InitFlags::FUSE_BIG_WRITES,
@@ -40,7 +42,9 @@ pub(super) fn negotiate(config: &mut KernelConfig) {
     // An error tells the nearest possible value, which is already the default then.
     let _ = config.set_max_write(REQUEST_BYTES_MAX);
     let _ = config.set_max_background(BACKGROUND_MAX);
-    if config.kernel_abi() < HAS_SYNCFS_SINCE || config.add_capabilities(HAS_SYNCFS).is_err() {
+    if config.kernel_abi() < HAS_SYNCFS_SINCE
+        || config.add_capabilities(InitFlags::FUSE_HAS_SYNCFS).is_err()
+    {
         tracing::debug!("the kernel does not forward sync and syncfs to this mount");
     }
 }

@@ -91,7 +91,7 @@ pub(super) fn entries(mut reply: ReplyDirectoryPlus, directory: u64) -> impl Rep
             for (ino, cookie, name) in page.dots(directory) {
                 let ino = coherence.translate(ino);
                 let (lifetime, attr) = (Duration::ZERO, dot_attr(ino));
-                if reply.add(INodeNo(ino), cookie, name, &lifetime, &attr, GENERATION) {
+                if reply.add(cookie, name, &lifetime, &attr, GENERATION) {
                     return reply.ok();
                 }
             }
@@ -106,9 +106,9 @@ pub(super) fn entries(mut reply: ReplyDirectoryPlus, directory: u64) -> impl Rep
                     // The lookup refreshes the owner.
                     lifetime = Duration::ZERO;
                 }
-                let (ino, name) = (INodeNo(listed.ino), OsStr::from_bytes(&listed.name));
+                let name = OsStr::from_bytes(&listed.name);
                 let attr = file_attr(&entry.attr);
-                if reply.add(ino, listed.cookie, name, &lifetime, &attr, GENERATION) {
+                if reply.add(listed.cookie, name, &lifetime, &attr, GENERATION) {
                     break;
                 }
                 coherence.kernel_given(listed.ino);

@@ -236,9 +236,16 @@ pub(super) fn written(reply: fuser::ReplyWrite) -> impl Reply<u32> {
     }
 }
 
+pub(super) fn copied(reply: fuser::ReplyCopyFileRange) -> impl Reply<u32> {
+    move |_, copied: FsResult<u32>| match copied {
+        Ok(length) => reply.copied(length.into()),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
 pub(super) fn offset(reply: fuser::ReplyLseek) -> impl Reply<i64> {
-    move |_, offset| match offset {
-        Ok(offset) => reply.offset(offset),
+    move |_, offset: FsResult<i64>| match offset {
+        Ok(offset) => reply.offset(offset.cast_unsigned()),
         Err(error) => reply.error(errno(error)),
     }
 }
@@ -257,12 +264,12 @@ pub(super) fn xattr(reply: fuser::ReplyXattr, size: u32) -> impl Reply<Bytes> {
 
 pub(super) fn conflict(reply: fuser::ReplyLock) -> impl Reply<Option<v1::Lock>> {
     move |_, conflict| match conflict {
-        Ok(None) => reply.locked(0, 0, libc::F_UNLCK, 0),
+        Ok(None) => reply.locked(0, 0, fuser::LockType::Unlock, 0),
         Ok(Some(lock)) => {
             let kind = match lock.kind() {
-                LockKind::Unlock => libc::F_UNLCK,
-                LockKind::Read => libc::F_RDLCK,
-                LockKind::Write => libc::F_WRLCK,
+                LockKind::Unlock => fuser::LockType::Unlock,
+                LockKind::Read => fuser::LockType::Read,
+                LockKind::Write => fuser::LockType::Write,
             };
             reply.locked(lock.start, lock.end.min(i64::MAX as u64), kind, lock.pid);
         }

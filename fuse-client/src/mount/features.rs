@@ -28,7 +28,7 @@ const FLAGS: [(InitFlags, &str, &str); 5] = [
         "most calls that are running when a worker crashes fail",
     ),
     (
-        crate::fuse::HAS_SYNCFS,
+        InitFlags::FUSE_HAS_SYNCFS,
         "FUSE_HAS_SYNCFS (protocol 7.47, for mounts by root)",
         "sync and syncfs do not flush this mount; use fsync",
     ),

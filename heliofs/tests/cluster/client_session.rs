@@ -15,7 +15,7 @@ use meta_client::{
     Token, Watcher,
 };
 use meta_server::{Node, NodeConfig};
-use rand::Rng;
+use rand::RngExt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;

@@ -125,7 +125,7 @@ fn a_disk_without_power_has_what_a_frozen_process_had_synced() {
             "{synced} synced, {} bytes found",
             found.len()
         );
-        for (n, entry) in (0..synced).zip(found.chunks_exact(800)) {
+        for (n, entry) in (0..synced).zip(found.as_chunks::<800>().0) {
             assert!(
                 entry.chunks(8).all(|word| word == n.to_be_bytes()),
                 "entry {n} of {synced}"

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, command::Op};
 use meta_client::{ClusterOptions, Session, SessionOptions, Token};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::support::{Cluster, Disk, short_or_long, wait_for};
 

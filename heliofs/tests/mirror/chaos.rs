@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use heliofs_jepsen::{History, Kind, Op, Recorder, prefix};
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use support::cluster::HELIOFS;
 use support::mirror::{assert_mirror_equal, catch_up, give_s3_bucket, mirror_of, tree};
 use support::{Cluster, Fault, FaultyS3, Lan, Mount, Process, Relay, S3, scratch, short_or_long};

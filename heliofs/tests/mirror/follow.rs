@@ -12,7 +12,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, command::Op};
 use meta_client::{ClientError, MetaUrl, Session, SessionOptions, Token};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use support::mirror::{
     assert_mirror_equal, catch_up, mirror_of, mirror_status, tree, wait_for_status,
 };
@@ -455,8 +455,8 @@ fn a_paused_mirror_waits_and_goes_on() {
 }
 
 /// One random change below `root`. Data is synced when it returns; names and modes may still be deferred.
-fn change(root: &Path, rng: &mut impl Rng) {
-    let name = |rng: &mut dyn rand::RngCore| {
+fn change(root: &Path, rng: &mut impl rand::Rng) {
+    let name = |rng: &mut dyn rand::Rng| {
         root.join(format!(
             "d{}/f{}",
             rng.random_range(0..4),

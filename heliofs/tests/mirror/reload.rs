@@ -8,7 +8,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use support::mirror::{
     assert_mirror_equal, catch_up, give_bucket, mirror_of, mirror_status, tree, wait_complete,

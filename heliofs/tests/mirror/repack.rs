@@ -8,7 +8,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use support::mirror::{catch_up, give_bucket, mirror_of, mirror_status, tree};
 use support::{Cluster, Mount, scratch};

@@ -22,7 +22,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use support::{Cluster, Mount, wait_for};
 
 fn volume(name: &str, nodes: usize) -> Cluster {

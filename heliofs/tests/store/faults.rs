@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use support::data::{noise, resize};
 use support::{Cluster, Fault, FaultyS3, Mount, Process, S3, scratch, tools, wait_for};
 

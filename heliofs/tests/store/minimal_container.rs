@@ -63,7 +63,10 @@ impl PrivateS3 {
         let file = |name: &str| directory.path().join(name);
         let certificate = CertificateDer::from_pem_file(file("127.0.0.1.pem")).unwrap();
         let key = PrivateKeyDer::from_pem_file(file("127.0.0.1.key")).unwrap();
-        let config = ServerConfig::builder().with_no_client_auth();
+        let provider = Arc::new(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider());
+        let config = ServerConfig::builder_with_provider(provider);
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        let config = config.with_no_client_auth();
         let config = config.with_single_cert(vec![certificate], key).unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let runtime = Runtime::new().unwrap();

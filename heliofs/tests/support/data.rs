@@ -28,7 +28,7 @@ pub fn noise(length: usize, seed: u64) -> Bytes {
 /// Bytes that compress by about a quarter: [`noise`] with zeros at the end of every 4 KiB.
 pub fn compressible(length: usize, seed: u64) -> Vec<u8> {
     let mut bytes = Vec::from(noise(length, seed));
-    for page in bytes.chunks_exact_mut(4096) {
+    for page in bytes.as_chunks_mut::<4096>().0 {
         page[3072..].copy_from_slice(&[0; 1024]);
     }
     bytes

@@ -94,7 +94,7 @@ unsafe extern "C" fn clock_gettime(
 /// Source: getrandom(2).
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(bytes: *mut u8, length: usize, flags: libc::c_uint) -> isize {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     let Some(seed) = CHANCE.get() else {
         // SAFETY: the system call that the caller asked for, with its arguments.
         return unsafe { libc::syscall(libc::SYS_getrandom, bytes, length, flags) } as isize;

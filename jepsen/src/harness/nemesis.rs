@@ -19,7 +19,7 @@ mod vanishing;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 

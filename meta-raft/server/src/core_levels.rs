@@ -20,7 +20,7 @@ use crate::store::State;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The log says at every so many looks whom a volume waits for.
-const TELL_EVERY: u64 = 600;
+const TELL_EVERY: usize = 600;
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a leader has heard; 0 stands for who has not said it.
@@ -103,13 +103,13 @@ impl CoreLevels {
 pub(crate) async fn run(ctx: Context, admin: RaftAdmin, cancel: CancellationToken) {
     let looks = async {
         // Not at the first ones: mirrors have yet to report.
-        for number in TELL_EVERY - 10.. {
+        for number in (0..TELL_EVERY).cycle().skip(TELL_EVERY - 10) {
             next_tick(LOOK_EVERY).await;
             if ctx.leadership.borrow().leading().is_none() {
                 ctx.core_levels.forget();
                 continue;
             }
-            if let Err(found) = look(&ctx, &admin, number % TELL_EVERY == 0).await {
+            if let Err(found) = look(&ctx, &admin, number == 0).await {
                 ctx.damage.report("a volume's settings", &found);
             }
         }

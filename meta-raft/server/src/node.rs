@@ -144,7 +144,7 @@ fn raft_config(config: &NodeConfig) -> Result<Config, StartError> {
         allow_log_reversion: Some(true),
         // Followers sync while the leader does.
         broadcast_submitted_on_append: Some(true),
-        backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+        backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         ..Config::default()
     };
     config

@@ -141,7 +141,7 @@ async fn a_snapshot_replaces_an_uncommitted_membership_that_it_covers() {
         vec![member_entry(1, 0, real.clone()), blank(1, 1)],
         Some(log_id(1, 1)),
     );
-    assert!(node.raft.append_entries(first).await.unwrap().is_success());
+    assert!(node.raft.append_entries(first).await.unwrap().is_ok());
     // Term 2, never committed: this node is a voter.
     let stale = membership(&[1, ME, 3], &[]);
     let second = append(
@@ -150,7 +150,7 @@ async fn a_snapshot_replaces_an_uncommitted_membership_that_it_covers() {
         vec![blank(2, 2), member_entry(2, 3, stale.clone())],
         Some(log_id(1, 1)),
     );
-    assert!(node.raft.append_entries(second).await.unwrap().is_success());
+    assert!(node.raft.append_entries(second).await.unwrap().is_ok());
     let wait = Some(Duration::from_secs(10));
     node.raft
         .wait(wait)
@@ -200,13 +200,7 @@ async fn a_snapshot_replaces_an_uncommitted_membership_that_it_covers() {
     node.raft.trigger().elect(false).await.unwrap();
     // The core takes messages in order: this comes after the election that did not happen.
     let heartbeat = append(vote, last_log_id, Vec::new(), last_log_id);
-    assert!(
-        node.raft
-            .append_entries(heartbeat)
-            .await
-            .unwrap()
-            .is_success()
-    );
+    assert!(node.raft.append_entries(heartbeat).await.unwrap().is_ok());
     assert_eq!(term(&node), before, "a learner stood for election");
     let role = node.raft.metrics().borrow_watched().state;
     assert_eq!(role, ServerState::Learner);

@@ -41,19 +41,20 @@ impl Certificate {
 
     /// Reads DER. Errors: what can't be read of it.
     pub fn read(der: &[u8]) -> Result<Self, x509_cert::der::Error> {
-        let certificate = x509_cert::Certificate::from_der(der)?.tbs_certificate;
+        let parsed = x509_cert::Certificate::from_der(der)?;
+        let certificate = parsed.tbs_certificate();
         let names = certificate
-            .get::<SubjectAltName>()?
+            .get_extension::<SubjectAltName>()?
             .map_or_else(Vec::new, |(_, names)| {
                 names.0.iter().filter_map(name).collect()
             });
-        let constraints = certificate.get::<BasicConstraints>()?;
+        let constraints = certificate.get_extension::<BasicConstraints>()?;
         Ok(Self {
-            subject: certificate.subject.to_string(),
-            issuer: certificate.issuer.to_string(),
+            subject: certificate.subject().to_string(),
+            issuer: certificate.issuer().to_string(),
             names,
-            from: UNIX_EPOCH + certificate.validity.not_before.to_unix_duration(),
-            until: UNIX_EPOCH + certificate.validity.not_after.to_unix_duration(),
+            from: UNIX_EPOCH + certificate.validity().not_before.to_unix_duration(),
+            until: UNIX_EPOCH + certificate.validity().not_after.to_unix_duration(),
             is_ca: constraints.is_some_and(|(_, constraints)| constraints.ca),
         })
     }
@@ -81,7 +82,7 @@ pub fn has_key(path: &Path, public_key: &[u8]) -> Result<bool, TlsError> {
         path: path.to_owned(),
         why: error.to_string(),
     })?;
-    let own = parsed.tbs_certificate.subject_public_key_info;
+    let own = parsed.tbs_certificate().subject_public_key_info();
     Ok(own.subject_public_key.raw_bytes() == public_key)
 }
 

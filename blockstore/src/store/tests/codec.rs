@@ -7,8 +7,8 @@ use heliofs_proto::v1;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
 use proptest::prelude::*;
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng};
 
 use super::*;
 use crate::segment::codec::FrameEncoder;
@@ -281,7 +281,7 @@ async fn uploads_come_back_from_memory_and_the_disk_holds_what_the_bucket_holds(
     }
     // Equal blocks do not look equal: nothing of 16 bytes comes twice behind the header.
     let stored = &everything[0][64 + 32 + 16..64 + 32 + PAGE_BYTES];
-    let windows: HashSet<&[u8]> = stored.chunks_exact(16).collect();
+    let windows: HashSet<_> = stored.as_chunks::<16>().0.iter().collect();
     assert_eq!(windows.len(), stored.len() / 16);
 }
 

@@ -5,7 +5,7 @@ use heliofs_proto::v1::StorageConfig;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::segment::layout::{PAGE_BYTES, PAGE_STRIDE};

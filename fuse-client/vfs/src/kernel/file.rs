@@ -232,7 +232,7 @@ impl Kernel {
         if self.data.has_dropped(ino) {
             return Err(Errno::STALE);
         }
-        let health = Some(inode.state().data.health).filter(|_| !how.truncate);
+        let health = (!how.truncate).then(|| inode.state().data.health);
         if let Some(lost) = health.and_then(|it| it.lost()) {
             return Err(lost);
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use rand::RngCore;
+use rand::Rng;
 use serde_json::json;
 
 use crate::show::failure::{Failure, Outcome, While};

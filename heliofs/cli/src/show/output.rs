@@ -30,7 +30,7 @@ pub(crate) fn name(text: impl AsRef<str>) -> String {
 /// A table without frames: reads well, and pipes into other tools.
 pub(crate) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = comfy_table::Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header(header.map(|name| name.to_uppercase()));
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));

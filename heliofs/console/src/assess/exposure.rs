@@ -90,7 +90,7 @@ pub(crate) fn of(all: &Deployment, region: &Region, volume: &Volume) -> Option<E
     let rank = |it: &&Mirror| {
         let is_ready = is_ready(it);
         // The positions of following mirrors differ only by when they were polled.
-        let behind = Some(it.volume.position).filter(|_| it.state().0 != Level::Ok);
+        let behind = (it.state().0 != Level::Ok).then_some(it.volume.position);
         let has_bucket = it.volume.second_bucket.is_some();
         (is_ready, behind.is_none(), behind, has_bucket)
     };

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{Whence, lseek};
-use rand::RngCore;
+use rand::Rng;
 
 use super::{HELD, SOON, Writeback, content, flush_and_unmount, write_synced};
 use crate::support::cluster::{HELIOFS, Ran, run};

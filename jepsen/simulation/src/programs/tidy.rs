@@ -34,7 +34,7 @@ impl Program {
         for change in 1..rand::random_range(2..10) {
             let (new, mut some) = (
                 format!("{number}.{change}"),
-                names.iter().cloned().choose_multiple(&mut rand::rng(), 2),
+                names.iter().cloned().sample(&mut rand::rng(), 2),
             );
             let (from, to) = match (rand::random_range(0..6), some.pop()) {
                 (0, Some(from)) => (Some(from), None),

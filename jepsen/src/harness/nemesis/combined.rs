@@ -1,6 +1,6 @@
 //! Two faults at once.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use heliofs_proto::v1::{self, SegmentState, maintain::Ask, maintained::Answer};
 use meta_client::{Cluster, MetaUrl, Session, SessionOptions, Token};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{Excuse, Nemesis, clients, some_seconds};

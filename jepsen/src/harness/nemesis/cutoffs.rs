@@ -5,7 +5,7 @@ use std::io::Write;
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::acknowledged::Acknowledged;

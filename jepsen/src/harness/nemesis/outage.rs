@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{fs, io, thread};
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{Excuse, Nemesis, endure, some_seconds};

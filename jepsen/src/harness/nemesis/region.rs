@@ -3,7 +3,7 @@
 use std::thread::sleep;
 
 use nix::sys::signal::Signal;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{Excuse, Nemesis, endure, some_seconds};

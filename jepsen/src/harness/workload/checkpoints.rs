@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use heliofs_jepsen::checkpoints::{self, Checkpoint, Found, Method};
 use heliofs_jepsen::{Recorder, Verdict, stream};
-use rand::Rng;
+use rand::RngExt;
 
 use super::files::{SHORT_LENGTHS, content_of, nothing, unknown};
 use super::{Judge, Stage};

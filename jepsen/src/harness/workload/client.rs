@@ -9,7 +9,7 @@ use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind, FsError};
 use meta_client::{ClientError, Cluster, ErrorKind, Region, Session, SessionOptions};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::runtime::Handle;
 
 use crate::harness::crew::Lost;

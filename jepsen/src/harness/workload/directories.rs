@@ -9,7 +9,7 @@ use heliofs_jepsen::names::{Answer, Naming};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind, FsError};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 

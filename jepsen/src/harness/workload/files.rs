@@ -11,7 +11,7 @@ use std::time::Duration;
 use heliofs_jepsen::stream::{self, Found, Growing};
 use heliofs_jepsen::{Recorder, Verdict};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::harness::crew::{Crew, Lost, attempt};
 use crate::harness::mode::Mode;

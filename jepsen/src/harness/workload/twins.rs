@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use heliofs_jepsen::{Kind, Op, Recorder, Verdict, stream};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::Stage;
 use super::files::{nothing, unknown};

@@ -9,7 +9,7 @@ use heliofs_jepsen::registers::Register;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FsError};
-use rand::Rng;
+use rand::RngExt;
 use tokio::runtime::Handle;
 
 use super::client::{Asked, CLIENTS, Client};

@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use heliofs_jepsen::publish::{content, version_of};
 use heliofs_jepsen::{Op, Recorder};
-use rand::Rng;
+use rand::RngExt;
 
 use super::Stage;
 use super::files::{LENGTHS, content_of, nothing, unknown};

@@ -200,8 +200,8 @@ impl State {
         Self {
             welcome: Arc::default(),
             // A fork copies the thread's generator, so two children would draw the same ID from it.
-            mount: MountId(rand::Rng::random(&mut rand::TryRngCore::unwrap_err(
-                rand::rngs::OsRng,
+            mount: MountId(rand::RngExt::random(&mut rand::rand_core::UnwrapErr(
+                rand::rngs::SysRng,
             ))),
             seen: Position::START,
             phase: Phase::Broken,

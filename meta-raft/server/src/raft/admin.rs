@@ -158,6 +158,9 @@ impl RaftAdmin {
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                 return Err(unavailable("the node is not in its own initial membership"));
             }
+            Err(RaftError::APIError(InitializeError::InvalidMembership(error))) => {
+                return Err(refused(error.to_string()));
+            }
             Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
         }
         // Requests are routed by this view, which follows that of Raft.

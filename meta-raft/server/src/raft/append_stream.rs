@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use heliofs_proto::v1;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -41,7 +41,7 @@ pub(super) struct AppendLink {
     pub(super) checksum: Option<(LogId, u32)>,
 }
 
-pub(super) type Answer = RpcResult<StreamAppendResult<TypeConfig>>;
+pub(super) type Answer = RpcResult<AppendResult<TypeConfig>>;
 
 impl AppendLink {
     pub(super) async fn open(mut client: PeerClient) -> Result<Self, Status> {
@@ -59,17 +59,6 @@ impl AppendLink {
     /// No answer is outstanding and the stream works: another session may use it.
     pub(super) fn is_idle(&self) -> bool {
         self.outstanding == 0 && !self.broken && !self.requests.is_closed()
-    }
-
-    /// Waits until the stream is idle or broken. The caller bounds the wait, and may cancel it.
-    pub(super) async fn discard_late_answers(&mut self) {
-        while self.outstanding > 0 && !self.broken {
-            let message = self.answers.message().await;
-            // The peer repeats a rejection on the next stream.
-            if let Err(error) = self.answer(message) {
-                tracing::debug!(%error, "an abandoned append has failed");
-            }
-        }
     }
 
     /// Sends `input`, yields an answer per request, ends with the input or with the first error.
@@ -264,7 +253,7 @@ mod tests {
     use crate::raft::types::Vote;
 
     #[tokio::test]
-    async fn a_late_answer_keeps_the_stream_but_does_not_confirm_the_next_heartbeat() {
+    async fn a_late_answer_keeps_the_stream_and_an_abandoned_one_ends_it() {
         let (requests, _received) = mpsc::channel(IN_FLIGHT_MAX);
         let (peer, answers) = mpsc::channel(1);
         let mut codec = ProstCodec::<v1::AppendResponse, v1::AppendResponse>::default();
@@ -277,22 +266,24 @@ mod tests {
             broken: false,
             checksum: None,
         };
-        for _ in 0..2 {
-            let heartbeat = futures::stream::iter([AppendEntriesRequest {
+        let heartbeat = || {
+            futures::stream::iter([AppendEntriesRequest {
                 vote: Vote::new_committed(1, 1),
                 prev_log_id: None,
                 entries: Vec::new(),
                 leader_commit: None,
-            }]);
-            let mut answers = link.run(heartbeat, Duration::from_secs(600)).boxed();
-            assert!(answers.next().now_or_never().is_none());
-            drop(answers);
-            assert!(link.discard_late_answers().now_or_never().is_none());
-            assert!(!link.is_idle());
-            let late = wire::append_response_to_wire(&Ok(None));
-            peer.send(Ok(late)).await.unwrap();
-            link.discard_late_answers().await;
-            assert!(link.is_idle());
-        }
+            }])
+        };
+        let mut answers = link.run(heartbeat(), Duration::from_secs(600)).boxed();
+        assert!(answers.next().now_or_never().is_none());
+        let late = wire::append_response_to_wire(&Ok(None));
+        peer.send(Ok(late)).await.unwrap();
+        assert_eq!(answers.count().await, 1);
+        assert!(link.is_idle());
+
+        let mut answers = link.run(heartbeat(), Duration::from_secs(600)).boxed();
+        assert!(answers.next().now_or_never().is_none());
+        drop(answers);
+        assert!(!link.is_idle());
     }
 }

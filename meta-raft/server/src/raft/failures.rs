@@ -50,6 +50,8 @@ pub(super) fn no_change(error: RaftError<TypeConfig, ClientWriteError<TypeConfig
             ChangeMembershipError::LearnerNotFound(_)
             | ChangeMembershipError::UnsupportedMembershipTransition(_)
             | ChangeMembershipError::NodeMetadataChanged(_) => changed_meanwhile(),
+            // The others concern roles and quorums that no cluster of ours has.
+            other => refused(other.to_string()),
         },
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => changed_meanwhile(),
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {

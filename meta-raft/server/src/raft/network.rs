@@ -19,8 +19,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{LogIdOptionExt, OptionalSend, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -283,12 +283,14 @@ struct Acknowledged(AtomicU64);
 impl Acknowledged {
     /// openraft sends a peer again what it has lost. Unless an operator has restored its disk, that disk
     /// cannot be trusted, so somebody must hear of it.
-    fn hear(&self, target: u64, answer: &StreamAppendResult<TypeConfig>) {
+    fn hear(&self, target: u64, answer: &AppendResult<TypeConfig>) {
         match answer {
             Ok(Some(matching)) => {
                 self.0.fetch_max(matching.index + 1, Ordering::Relaxed);
             }
-            Err(StreamAppendError::Conflict(at)) if at.index < self.0.load(Ordering::Relaxed) => {
+            Err(AppendError::Conflict { log_id: at, .. })
+                if at.index < self.0.load(Ordering::Relaxed) =>
+            {
                 let had = self.0.swap(0, Ordering::Relaxed);
                 tracing::error!(
                     node = target,
@@ -475,13 +477,6 @@ impl PeerNetwork {
 
     async fn link(&mut self) -> RpcResult<&mut AppendLink> {
         self.follow_peer();
-        // openraft abandons a heartbeat after one interval. If the next one had to open a stream,
-        // it would need two round trips in that time, and so would every later one.
-        if self.commit_due.is_some()
-            && let Some(link) = &mut self.link
-        {
-            link.discard_late_answers().await;
-        }
         // Answers that nobody waited for would be taken for those of the next requests.
         if let Some(link) = self.link.take().filter(AppendLink::is_idle) {
             return Ok(self.link.insert(link));
@@ -500,11 +495,11 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> Answer {
         let input = Box::pin(futures::stream::once(async move { rpc }));
         let mut answers = self.stream_append(input, option).await?;
         match answers.next().await {
-            Some(answer) => answer.map(AppendEntriesResponse::from),
+            Some(answer) => answer,
             None => Err(bad("the append stream ended without a response")),
         }
     }

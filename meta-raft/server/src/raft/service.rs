@@ -10,7 +10,7 @@ use heliofs_proto::v1::raft_transport_server::RaftTransport;
 use meta_transport::Caller;
 use openraft::Snapshot;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{StreamAppendError, TransferLeaderRequest};
+use openraft::raft::{AppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
@@ -220,7 +220,7 @@ impl RaftTransport for TransportService {
         });
         let answers = self.raft.stream_append(input).map(|answer| match answer {
             Ok(answer) => {
-                if let Err(StreamAppendError::HigherVote(vote)) = &answer {
+                if let Err(AppendError::HigherVote(vote)) = &answer {
                     tracing::debug!(%vote, "rejected an append from a stale leader");
                 }
                 Ok(wire::append_response_to_wire(&answer))

@@ -28,7 +28,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<LogData, u64, RaftPeer>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, RaftPeer>;
+    type Payload = openraft::EntryPayload<LogData, Membership>;
     type Entry =
         openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = openraft::TokioRuntime;

@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use heliofs_proto::v1::{self, append_response::Outcome, raft_entry::Payload};
 use openraft::EntryPayload;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 
 use super::types::{
     Entry, LogData, LogId, Membership, RaftPeer, StoredMembership, TypeConfig, Vote,
@@ -152,12 +150,12 @@ pub fn entry_from_wire(entry: v1::RaftEntry) -> Result<Entry, BadMessage> {
 }
 
 /// The answer to one append.
-pub fn append_response_to_wire(result: &StreamAppendResult<TypeConfig>) -> v1::AppendResponse {
+pub fn append_response_to_wire(result: &AppendResult<TypeConfig>) -> v1::AppendResponse {
     let (outcome, matching, vote) = match result {
         // openraft's streamed answers say how far the log matches, which is what SUCCESS carries here.
         Ok(matching) => (Outcome::Success, *matching, None),
-        Err(StreamAppendError::Conflict(at)) => (Outcome::Conflict, Some(*at), None),
-        Err(StreamAppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote)),
+        Err(AppendError::Conflict { log_id: at, .. }) => (Outcome::Conflict, Some(*at), None),
+        Err(AppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote)),
     };
     v1::AppendResponse {
         outcome: outcome.into(),
@@ -169,17 +167,18 @@ pub fn append_response_to_wire(result: &StreamAppendResult<TypeConfig>) -> v1::A
 /// See [`append_response_to_wire`].
 pub fn append_response_from_wire(
     response: v1::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, BadMessage> {
+) -> Result<AppendResult<TypeConfig>, BadMessage> {
     let matching = response.matching.map(log_id_from_wire);
     Ok(match response.outcome() {
         Outcome::Success | Outcome::Partial => Ok(matching),
         Outcome::Conflict => {
             let at = matching.ok_or(BadMessage::Missing("the conflicting log id"))?;
-            Err(StreamAppendError::Conflict(at))
+            Err(AppendError::Conflict {
+                log_id: at,
+                hint: None,
+            })
         }
-        Outcome::HigherVote => Err(StreamAppendError::HigherVote(vote_from_wire(
-            response.vote,
-        )?)),
+        Outcome::HigherVote => Err(AppendError::HigherVote(vote_from_wire(response.vote)?)),
         Outcome::Unspecified => return Err(BadMessage::Bad("outcome")),
     })
 }
@@ -203,13 +202,15 @@ pub fn vote_request_to_wire(request: &VoteRequest<TypeConfig>, kind: VoteKind) -
     if kind == VoteKind::PreVote {
         flags |= PRE_VOTE;
     }
-    if request.leadership_transfer {
+    // Releases up to 0.4.0 know only this flag.
+    if request.leadership_transfer_from.is_some() {
         flags |= LEADERSHIP_TRANSFER;
     }
     v1::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.map(log_id_to_wire),
         extra: vec![flags].into(),
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
     }
 }
 
@@ -229,7 +230,9 @@ pub fn vote_request_from_wire(
         vote_from_wire(request.vote)?,
         request.last_log_id.map(log_id_from_wire),
     );
-    vote.leadership_transfer = flags & LEADERSHIP_TRANSFER != 0;
+    // The flag alone names no leader. That leader's own request then ends the lease.
+    let from = request.transfer_from.map(|it| vote_from_wire(Some(it)));
+    vote.leadership_transfer_from = from.transpose()?;
     Ok((vote, kind))
 }
 

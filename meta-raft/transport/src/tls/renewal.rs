@@ -120,7 +120,9 @@ impl Check<'_> {
 
 /// A certificate without the extension allows every usage (RFC 5280, section 4.2.1.12).
 fn allows(leaf: &CertificateDer<'_>, usage: ObjectIdentifier) -> x509_cert::der::Result<bool> {
-    let certificate = x509_cert::Certificate::from_der(leaf)?.tbs_certificate;
-    let listed = certificate.get::<ExtendedKeyUsage>()?;
+    let certificate = x509_cert::Certificate::from_der(leaf)?;
+    let listed = certificate
+        .tbs_certificate()
+        .get_extension::<ExtendedKeyUsage>()?;
     Ok(listed.is_none_or(|(_, listed)| listed.0.contains(&usage)))
 }

@@ -85,6 +85,7 @@ impl Answers {
             .map_err(refusal)?;
         Ok(S3Response::new(CreateBucketOutput {
             location: Some(format!("/{}", ask.bucket)),
+            bucket_arn: None,
         }))
     }
 }

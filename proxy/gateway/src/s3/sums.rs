@@ -41,6 +41,7 @@ fn hasher(name: &str) -> ChecksumHasher {
         crc64nvme: (name == "crc64nvme").then(s3s::crypto::Crc64Nvme::new),
         sha1: (name == "sha1").then(s3s::crypto::Sha1::new),
         sha256: (name == "sha256").then(s3s::crypto::Sha256::new),
+        ..ChecksumHasher::default()
     }
 }
 

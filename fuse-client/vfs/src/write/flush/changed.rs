@@ -33,7 +33,7 @@ pub(super) fn only_changed(
     for (index, whole) in commit.extents.iter().enumerate() {
         // A read reports what cannot be decrypted, and whole pages need no comparison.
         let plain = store.decrypt_inline(whole.clone()).ok()?;
-        let written = Some(plain.inline_bytes).filter(|_| plain.segment == 0)?;
+        let written = (plain.segment == 0).then_some(plain.inline_bytes)?;
         let mut differs = differing(&content.extents, store, whole.offset, &written)?;
         if index + 1 == commit.extents.len() && extents.is_empty() && !differs.contains(&true) {
             // A commit without data would leave the file's time alone.

@@ -151,7 +151,7 @@ fn mask_bits(node: &Node) -> io::Result<u32> {
         acl => acl?.unwrap_or_default(),
     };
     // A version is followed by entries of a tag, the permissions and an id.
-    let mut entries = acl.get(4..).unwrap_or_default().chunks_exact(8);
+    let mut entries = acl.get(4..).unwrap_or_default().as_chunks::<8>().0.iter();
     let group = entries.find(|entry| entry[..2] == OWNING_GROUP);
     Ok(group.map_or(0, |entry| u32::from(!entry[2] & 7) << 3))
 }

@@ -62,7 +62,7 @@ impl ReadOnlyCredentials {
 /// Fails if a reader's secret key is known to allow writes to `storage`. On Azure and GCS the access
 /// key is only a label, so a different one proves nothing.
 pub(crate) fn expect_not_writing(storage: &StorageConfig, secret: &str) -> Result<()> {
-    let writer = Some(storage.secret_key.as_str()).filter(|_| !storage.write_withheld);
+    let writer = (!storage.write_withheld).then_some(storage.secret_key.as_str());
     let why = match StorageKind::of(storage) {
         Some(StorageKind::Azure | StorageKind::Gcs) if writer == Some(secret) => {
             "the read-only secret key must differ from the one that writes"

@@ -3,7 +3,7 @@
 
 use std::sync::mpsc;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::halfway;

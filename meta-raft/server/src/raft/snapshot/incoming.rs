@@ -7,7 +7,7 @@ use std::{fs, io};
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{self, transfer_snapshot_request::Step};
 use openraft::Snapshot;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -119,7 +119,7 @@ impl Incoming {
             entries: Vec::new(),
             leader_commit: None,
         });
-        if let AppendEntriesResponse::HigherVote(higher) = heartbeat.await.map_err(internal)? {
+        if let Err(AppendError::HigherVote(higher)) = heartbeat.await.map_err(internal)? {
             return Ok(Some(higher));
         }
         let last = meta.last_log_id.map(|id| id.index);

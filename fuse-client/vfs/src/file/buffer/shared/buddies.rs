@@ -46,8 +46,8 @@ impl Buddies {
         let lowest = fitting.filter_map(|(order, free)| Some((*free.first()?, order)));
         let (start, order) = lowest.min()?;
         self.free[order].remove(&start);
-        for half in wanted..order {
-            self.free[half].insert(start + (1 << half));
+        for (half, free) in (wanted..).zip(&mut self.free[wanted..order]) {
+            free.insert(start + (1 << half));
         }
         self.used_to = self.used_to.max(start + size);
         Some(start..start + size)
@@ -84,7 +84,7 @@ impl Buddies {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 
