@@ -47,6 +47,19 @@ fn headers_that_s3_takes_as_text_come_back_as_they_were() {
         200,
         &["expires: -1"],
     );
+    let renamed = "bucket/file?response-content-disposition=%C3%BC";
+    let disposition = ["content-disposition: ü\r"];
+    expect(gateway.ask("GET", renamed, &[]), 200, &disposition);
+    let login = swift_login(&gateway, &gateway.url);
+    let token = format!("x-auth-token: {}", header(&login, "x-auth-token"));
+    let swift = format!("{}/bucket/file", header(&login, "x-storage-url"));
+    expect(curl(&["-H", &token, &swift]), 200, &headers[..1]);
+    let files = scratch();
+    let large = files.path().join("large");
+    fs::write(&large, vec![b'x'; 3 << 20]).unwrap();
+    let body = format!("@{}", large.display());
+    let sent = ["-H", headers[0], "--http1.0", "--data-binary", &body];
+    expect(gateway.ask_with("PUT", "bucket/large", &sent), 200, &[]);
     let ranges = "range: bytes=0-1,4-5";
     expect(
         gateway.ask("GET", "bucket/file", &[ranges]),
@@ -70,6 +83,21 @@ fn headers_that_s3_takes_as_text_come_back_as_they_were() {
         403,
         &["SignatureDoesNotMatch"],
     );
+}
+
+#[test]
+fn a_control_character_in_a_key_is_written_as_a_reference() {
+    let (_cluster, gateway) = gateway_alone(&[]);
+    let (path, key) = ("bucket/a%01%0D", ["<Key>a&#x1;&#xD;</Key>"]);
+    put(&gateway, path, "content");
+    expect(gateway.ask("GET", "bucket?list-type=2", &[]), 200, &key);
+    expect(
+        gateway.ask("POST", &format!("{path}?uploads="), &[]),
+        200,
+        &key,
+    );
+    expect(gateway.ask("GET", "bucket?uploads=", &[]), 200, &key);
+    expect(gateway.ask("GET", "bucket/b%01", &[]), 404, &["b&#x1;"]);
 }
 
 #[test]

@@ -67,6 +67,14 @@ pub fn service(
         let mut config = S3Config::default();
         config.post_object_max_file_size = FORM_BYTES_MAX;
         config.xml_max_body_size = xml::BYTES_MAX;
+        // Uploads may take the detour, and the operations check their sizes themselves.
+        (
+            config.custom_route_max_body_size,
+            config.put_object_max_size,
+        ) = (None, None);
+        config.normalize_content_length = false;
+        // The checks before s3s go by the method and the query, so `x-id` must not choose.
+        config.operation_id_routing = false;
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         let guard = keys::Guard {
             keys: Arc::clone(keys),

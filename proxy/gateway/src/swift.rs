@@ -19,13 +19,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 use crate::door::{Asked, Scheme};
 use crate::keys::Keys;
-use crate::objects::name::{parameters, unescape};
+use crate::objects::name::{header_value, parameters, unescape};
 use crate::objects::{Error, Objects, body, parts};
 
 /// Longest names, values and lists of metadata, as `/info` says them.
@@ -133,7 +133,7 @@ impl Asking {
 fn put(response: &mut Response, name: &str, value: &str) {
     let name = HeaderName::from_bytes(name.as_bytes());
     // What programs have set may be no header.
-    if let (Ok(name), Ok(value)) = (name, HeaderValue::from_str(value)) {
+    if let (Ok(name), Some(value)) = (name, header_value(value)) {
         response.headers_mut().insert(name, value);
     }
 }

@@ -88,6 +88,11 @@ pub fn unescape(text: &str) -> Option<String> {
     Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
 }
 
+/// `text` as a header, if it is one line. The conversions from strings would accept only ASCII.
+pub(crate) fn header_value(text: &str) -> Option<axum::http::HeaderValue> {
+    axum::http::HeaderValue::from_bytes(text.as_bytes()).ok()
+}
+
 /// Writes the control characters in an XML document as references. A parser would turn a literal
 /// carriage return into a line feed, and the client would then use a key that does not exist.
 pub(crate) fn protect_controls(xml: &[u8]) -> Option<Vec<u8>> {

@@ -4,6 +4,7 @@ use s3s::S3Response;
 use s3s::dto::*;
 
 use super::errors::{refusal, refusal_for, unsupported};
+use super::xml::hide_controls;
 use super::{Answer, Answers, headers};
 
 /// There is one, whatever keys are used: permissions are those of the gateway.
@@ -50,14 +51,14 @@ impl Answers {
             .filter(|_| more);
         let bucket = |bucket: crate::objects::Bucket| Bucket {
             creation_date: Some(headers::time(bucket.created)),
-            name: Some(bucket.name),
+            name: Some(hide_controls(bucket.name)),
             ..Bucket::default()
         };
         Ok(S3Response::new(ListBucketsOutput {
             buckets: Some(buckets.into_iter().map(bucket).collect()),
-            continuation_token: next,
+            continuation_token: next.map(hide_controls),
             owner: Some(owner()),
-            prefix: ask.prefix,
+            prefix: ask.prefix.map(hide_controls),
         }))
     }
 

@@ -10,6 +10,7 @@ use super::conditions::{Reading, Writing};
 use super::errors::{refusal, refusal_for, unsupported};
 use super::headers::{self, etag, given, time};
 use super::sums::{self, with_sums};
+use super::xml::hide_controls;
 use super::{Answer, Answers, http_status, object_parts};
 use crate::objects::parts::PARTS_MAX;
 use crate::objects::{Error, Key, New, Object};
@@ -299,7 +300,7 @@ impl Answers {
         let outcomes: Vec<_> = deletions.buffered(DELETED_AT_ONCE).collect().await;
         let (mut deleted, mut errors) = (Vec::new(), Vec::new());
         for (key, version_id, outcome) in outcomes {
-            let key = Some(key);
+            let key = Some(hide_controls(key));
             match outcome {
                 Ok(_) if quiet == Some(true) => {}
                 Ok(_) => deleted.push(DeletedObject {

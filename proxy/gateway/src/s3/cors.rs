@@ -1,7 +1,7 @@
 //! The CORS rules of buckets, which are stored with their directories.
 
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use s3s::dto::{CORSConfiguration, CORSRule};
@@ -11,6 +11,7 @@ use s3s::{Body, S3Error, S3Response, S3Result, s3_error};
 use super::errors::{custom, refusal};
 use super::{Answer, Answers, xml};
 use crate::objects::Error;
+use crate::objects::name::header_value;
 
 const SETTING: &str = "cors";
 
@@ -120,7 +121,7 @@ fn grant(rules: &[CORSRule], preflight: &HeaderMap) -> Option<HeaderMap> {
             "Origin, Access-Control-Request-Headers, Access-Control-Request-Method",
         ),
     ] {
-        if let (Ok(value), false) = (HeaderValue::from_str(value), value.is_empty()) {
+        if let (Some(value), false) = (header_value(value), value.is_empty()) {
             headers.insert(name, value);
         }
     }

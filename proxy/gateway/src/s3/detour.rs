@@ -18,7 +18,7 @@ use super::headers::STORED;
 use super::hosts::Hosts;
 use super::{Answer, Answers, form, query};
 use crate::keys::Keys;
-use crate::objects::name::{escape, parameters, unescape};
+use crate::objects::name::{escape, header_value, parameters, unescape};
 
 /// A request as it arrived, once its signature has been verified. No client can set an extension.
 #[derive(Clone, Default)]
@@ -87,11 +87,18 @@ fn unusual_source(headers: &HeaderMap) -> Option<(String, HeaderValue)> {
     Some((bucket.to_owned(), header.parse().ok()?))
 }
 
-/// The value of `response-expires`, if it is not a date.
-fn unusual_expiry(uri: &Uri) -> Option<String> {
-    let mut query = parameters(uri.query()?);
-    let (_, value) = query.find(|(name, _)| name == "response-expires")?;
-    (!is_date(&value)).then_some(value)
+/// Whether a parameter overrides a header of the response with a value that s3s would reject. The
+/// second pass does not see it.
+fn is_unusual_override((name, value): &(String, String)) -> bool {
+    match name.strip_prefix("response-") {
+        Some("expires") => !is_date(value),
+        Some(name) => STORED.contains(&name) && !value.is_ascii(),
+        None => false,
+    }
+}
+
+fn unusual_overrides(uri: &Uri) -> impl Iterator<Item = (String, String)> {
+    parameters(uri.query().unwrap_or_default()).filter(is_unusual_override)
 }
 
 /// Takes forms, CORS preflights and the requests described above.
@@ -121,7 +128,7 @@ impl S3Route for Detour {
             || extensions.get::<form::Boundary>().is_some()
             || unparsable(headers).next().is_some()
             || unusual_source(headers).is_some()
-            || unusual_expiry(uri).is_some()
+            || unusual_overrides(uri).next().is_some()
             || query::headers(uri).next().is_some()
     }
 
@@ -145,12 +152,9 @@ impl S3Route for Detour {
             trailers: request.trailing_headers,
             ..Verified::default()
         };
-        let expiry = unusual_expiry(&request.uri);
         let pairs = request.uri.query().unwrap_or_default().split('&');
         let pairs = pairs.filter(|pair| {
-            parameters(pair).any(|(name, _)| {
-                name != "X-Amz-Signature" && (name != "response-expires" || expiry.is_none())
-            })
+            parameters(pair).any(|it| it.0 != "X-Amz-Signature" && !is_unusual_override(&it))
         });
         let uri = format!(
             "{}?{}",
@@ -165,10 +169,13 @@ impl S3Route for Detour {
         query::merge(&request.uri, second.headers_mut())?;
         form::disguise(&mut second);
         let mut response = self.pass_again(second, verified).await?;
-        if let Some(Ok(expiry)) = expiry.map(HeaderValue::try_from)
-            && response.status.is_some_and(|status| status.is_success())
-        {
-            response.headers.insert("expires", expiry);
+        if response.status.is_some_and(|status| status.is_success()) {
+            for (name, value) in unusual_overrides(&request.uri) {
+                let name = STORED.into_iter().find(|it| name.ends_with(it));
+                if let Some((name, value)) = name.zip(header_value(&value)) {
+                    response.headers.insert(name, value);
+                }
+            }
         }
         Ok(response)
     }

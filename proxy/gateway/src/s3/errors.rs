@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use super::http_status;
+use super::xml::{hide_controls, show_controls};
 use crate::objects::Error;
 use crate::objects::body::TOO_SLOW;
 use crate::objects::name::{escape, protect_controls, unescape};
@@ -47,7 +48,7 @@ pub(super) fn refusal_for(error: Error, bucket: &str, key: &str) -> S3Error {
 
 /// One that S3 has no name for.
 fn named(name: &str, status: u16, error: &Error) -> S3Error {
-    custom(name, status, error.to_string())
+    custom(name, status, hide_controls(error.to_string()))
 }
 
 pub(super) fn sha256_mismatch() -> S3Error {
@@ -91,7 +92,7 @@ pub(super) fn refusal(error: Error) -> S3Error {
     if matches!(error, Error::Failed(_)) {
         tracing::error!(%error, "a request failed");
     }
-    S3Error::with_message(code, error.to_string())
+    S3Error::with_message(code, hide_controls(error.to_string()))
 }
 
 /// What the volume has no such thing of.
@@ -120,6 +121,9 @@ pub(super) fn finish(mut response: s3s::HttpResponse, id: &str) -> Response {
         let Some(mut xml) = body.bytes().filter(|xml| !xml.is_empty()) else {
             return Body::new(body);
         };
+        if let Some(shown) = show_controls(&xml) {
+            xml = shown.into();
+        }
         if let Some(start) = xml.strip_suffix(b"</Error>").filter(|_| is_error) {
             let start = String::from_utf8_lossy(start);
             let message = missing_message(&start).unwrap_or_default();

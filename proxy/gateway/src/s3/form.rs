@@ -22,7 +22,7 @@ use super::errors::refusal;
 use super::headers::{STORED, join_tags};
 use super::{Answer, xml};
 use crate::objects::Key;
-use crate::objects::name::{escape, parameters};
+use crate::objects::name::{escape, header_value, parameters};
 
 /// The fields arrive before anything is authenticated.
 const FIELDS_WITHIN: Duration = Duration::from_secs(15);
@@ -160,7 +160,7 @@ fn headers(fields: &Fields) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     let mut add = |name: &str, value: &str| {
         let wrong = || s3_error!(InvalidArgument, "the field {name:?} is not a valid header");
-        let value = HeaderValue::from_str(value).map_err(|_| wrong())?;
+        let value = header_value(value).ok_or_else(wrong)?;
         headers.insert(name.parse::<HeaderName>().map_err(|_| wrong())?, value);
         S3Result::<()>::Ok(())
     };
@@ -194,7 +194,7 @@ fn success(
         let joint = if url.contains('?') { '&' } else { '?' };
         let (bucket, key) = (escape(bucket), escape(key).replace('/', "%2F"));
         let url = format!("{url}{joint}bucket={bucket}&key={key}&etag={etag}{fragment}");
-        HeaderValue::try_from(url).ok()
+        header_value(&url)
     });
     let (status, body) = match fields.get("success_action_status").map(String::as_str) {
         _ if redirect.is_some() => (StatusCode::SEE_OTHER, Body::empty()),

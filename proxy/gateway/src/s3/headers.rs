@@ -3,14 +3,14 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
 use super::errors::unsupported;
 use crate::objects::Object;
-use crate::objects::name::{escape, unescape};
+use crate::objects::name::{escape, header_value, unescape};
 
 /// What an object is served as that nobody has given a type.
 const TYPE: &str = "binary/octet-stream";
@@ -193,7 +193,7 @@ impl Shown<'_> {
         let value = self.0.meta.get(name)?;
         // Programs may have set anything; a header has one line.
         let text = std::str::from_utf8(value).ok()?;
-        HeaderValue::from_str(text).is_ok().then(|| text.to_owned())
+        header_value(text).map(|_| text.to_owned())
     }
 
     pub(super) fn content_type(&self) -> Option<String> {
@@ -204,11 +204,16 @@ impl Shown<'_> {
         self.text(&format!("http.{name}"))
     }
 
-    /// The headers that s3s has no field for: it takes only dates as `Expires`.
-    pub(super) fn untyped(&self) -> HeaderMap {
-        let expires = self.header("expires").and_then(|it| it.parse().ok());
-        let expires = expires.map(|value| (axum::http::header::EXPIRES, value));
-        expires.into_iter().collect()
+    /// The stored headers among `names`. The fields of s3s would accept only ASCII.
+    pub(super) fn stored(&self, names: &[&'static str]) -> HeaderMap {
+        let stored = names.iter().filter_map(|&name| {
+            let text = match name {
+                "content-type" => self.content_type(),
+                _ => self.header(name),
+            };
+            Some((HeaderName::from_static(name), header_value(&text?)?))
+        });
+        stored.collect()
     }
 
     pub(super) fn metadata(&self) -> Option<Metadata> {

@@ -5,6 +5,7 @@ use s3s::{S3Response, S3Result, s3_error};
 
 use super::errors::refusal_for;
 use super::headers::{etag, time};
+use super::xml::hide_controls;
 use super::{Answer, Answers, buckets, sums};
 use crate::objects::list::Entry;
 use crate::objects::name::{escape, unescape};
@@ -31,7 +32,7 @@ impl Encoding {
     fn write(&self, text: String) -> String {
         match self.0 {
             true => escape(&text),
-            false => text,
+            false => hide_controls(text),
         }
     }
 
@@ -100,7 +101,7 @@ impl Answers {
         let page = self.page(&ask.bucket, which, max).await?;
         let object = |entry| encoding.object(entry, true);
         Ok(S3Response::new(ListObjectsOutput {
-            name: Some(ask.bucket),
+            name: Some(hide_controls(ask.bucket)),
             prefix: Some(encoding.write(ask.prefix.unwrap_or_default())),
             marker: Some(encoding.write(ask.marker.unwrap_or_default())),
             max_keys: Some(max),
@@ -131,7 +132,7 @@ impl Answers {
         let with_owner = ask.fetch_owner == Some(true);
         let object = |entry| encoding.object(entry, with_owner);
         Ok(S3Response::new(ListObjectsV2Output {
-            name: Some(ask.bucket),
+            name: Some(hide_controls(ask.bucket)),
             prefix: Some(encoding.write(ask.prefix.unwrap_or_default())),
             max_keys: Some(max),
             key_count: i32::try_from(page.count()).ok(),
@@ -171,7 +172,7 @@ impl Answers {
             ..ObjectVersion::default()
         };
         Ok(S3Response::new(ListObjectVersionsOutput {
-            name: Some(ask.bucket),
+            name: Some(hide_controls(ask.bucket)),
             prefix: Some(encoding.write(ask.prefix.unwrap_or_default())),
             key_marker: Some(encoding.write(ask.key_marker.unwrap_or_default())),
             version_id_marker: ask.version_id_marker,

@@ -1,11 +1,11 @@
 //! Headers that come in the query. SDKs move them there when they presign a URL, so that its holder
 //! need not send them. Every signature covers the whole query.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use axum::http::{HeaderMap, HeaderName, Uri};
 use s3s::{S3Result, s3_error};
 
 use super::headers::STORED;
-use crate::objects::name::parameters;
+use crate::objects::name::{header_value, parameters};
 
 /// Such headers, besides the stored ones. Those that end with a hyphen are prefixes.
 const HEADERS: [&str; 9] = [
@@ -45,7 +45,7 @@ pub(super) fn merge(uri: &Uri, into: &mut HeaderMap) -> S3Result<()> {
                 "the parameter {name:?} is not a valid header"
             )
         };
-        let value = HeaderValue::try_from(value).map_err(|_| invalid())?;
+        let value = header_value(&value).ok_or_else(invalid)?;
         let header = HeaderName::try_from(&name).map_err(|_| invalid())?;
         // The holder of a URL may add standard headers, but must not replace what was signed.
         let former = into.insert(header, value.clone());

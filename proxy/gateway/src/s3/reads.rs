@@ -1,6 +1,6 @@
 //! GetObject and HeadObject, which differ only in the body.
 
-use axum::http::header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_RANGE, ETAG, LAST_MODIFIED};
+use axum::http::header::{ACCEPT_RANGES, CONTENT_RANGE, ETAG, LAST_MODIFIED};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
@@ -12,7 +12,7 @@ use super::headers::{self, STORED, Shown, etag, time};
 use super::sums::{self, with_sums};
 use super::{Answer, Answers, object_parts};
 use crate::objects::Object;
-use crate::objects::name::parameters;
+use crate::objects::name::{header_value, parameters};
 
 type Span = std::ops::Range<u64>;
 
@@ -72,9 +72,9 @@ impl Selection {
         ))
     }
 
-    /// The headers for which s3s has no field, and those that the request overrides.
+    /// The stored headers, those for which s3s has no field, and those that the request overrides.
     fn headers(&self, query: Option<&str>) -> HeaderMap {
-        let mut headers = Shown(&self.object).untyped();
+        let mut headers = Shown(&self.object).stored(&STORED);
         let tags = headers::tags(&self.object).len();
         if tags > 0 {
             headers.insert("x-amz-tagging-count", tags.into());
@@ -82,7 +82,7 @@ impl Selection {
         for (name, value) in parameters(query.unwrap_or_default()) {
             let name = name.strip_prefix("response-");
             if let Some(name) = STORED.into_iter().find(|it| name == Some(it))
-                && let Ok(value) = HeaderValue::try_from(value)
+                && let Some(value) = header_value(&value)
             {
                 headers.insert(HeaderName::from_static(name), value);
             }
@@ -100,13 +100,8 @@ macro_rules! described {
         with_sums!(
             $output {
                 accept_ranges: Some("bytes".to_owned()),
-                cache_control: shown.header("cache-control"),
-                content_disposition: shown.header("content-disposition"),
-                content_encoding: shown.header("content-encoding"),
-                content_language: shown.header("content-language"),
                 content_length: i64::try_from(span.end - span.start).ok(),
                 content_range: selection.content_range(),
-                content_type: shown.content_type(),
                 checksum_type: selection.sums.checksum_type.clone(),
                 e_tag: etag(&object.etag),
                 last_modified: Some(time(object.attr.mtime)),
@@ -120,16 +115,14 @@ macro_rules! described {
 
 /// A 304, with the headers by which a cache refreshes its copy.
 fn not_modified(object: &Object) -> S3Error {
-    let shown = Shown(object);
     let modified = httpdate::fmt_http_date(headers::whole_seconds(object.attr.mtime));
-    let mut headers = shown.untyped();
+    let mut headers = Shown(object).stored(&["cache-control", "expires"]);
     for (name, value) in [
-        (ETAG, Some(format!("\"{}\"", object.etag))),
-        (LAST_MODIFIED, Some(modified)),
-        (ACCEPT_RANGES, Some("bytes".to_owned())),
-        (CACHE_CONTROL, shown.header("cache-control")),
+        (ETAG, format!("\"{}\"", object.etag)),
+        (LAST_MODIFIED, modified),
+        (ACCEPT_RANGES, "bytes".to_owned()),
     ] {
-        headers.extend(value.and_then(|it| Some((name, HeaderValue::try_from(it).ok()?))));
+        headers.extend(header_value(&value).map(|it| (name, it)));
     }
     let mut error = s3_error!(NotModified);
     error.set_headers(headers);

@@ -9,6 +9,7 @@ use super::content::number;
 use super::errors::{refusal, refusal_for, with_fields};
 use super::headers::{etag, given, time};
 use super::sums::{self, joined, with_sums};
+use super::xml::hide_controls;
 use super::{Answer, Answers, buckets, http_status, object_parts};
 use crate::objects::name::escape;
 use crate::objects::parts::{self, Part as Stored, Upload};
@@ -32,10 +33,10 @@ impl Answers {
             .await
             .map_err(refusal)?;
         Ok(S3Response::new(CreateMultipartUploadOutput {
-            bucket: Some(ask.bucket),
+            bucket: Some(hide_controls(ask.bucket)),
             checksum_algorithm,
             checksum_type,
-            key: Some(ask.key),
+            key: Some(hide_controls(ask.key)),
             upload_id: Some(id),
             ..CreateMultipartUploadOutput::default()
         }))
@@ -141,10 +142,10 @@ impl Answers {
         Ok(S3Response::new(ListPartsOutput {
             checksum_algorithm,
             checksum_type,
-            bucket: Some(ask.bucket),
+            bucket: Some(hide_controls(ask.bucket)),
             initiator: Some(initiator()),
             is_truncated: Some(more),
-            key: Some(ask.key),
+            key: Some(hide_controls(ask.key)),
             max_parts: Some(max),
             next_part_number_marker: Some(next),
             owner: Some(buckets::owner()),
@@ -284,7 +285,7 @@ impl Answers {
             .is_some_and(|it| it.as_str() == EncodingType::URL);
         let write = |text: String| match is_url {
             true => escape(&text),
-            false => text,
+            false => hide_controls(text),
         };
         let prefix = ask.prefix.clone().unwrap_or_default();
         let delimiter = ask.delimiter.clone().unwrap_or_default();
@@ -341,7 +342,7 @@ impl Answers {
             prefix: Some(write(prefix)),
         };
         Ok(S3Response::new(ListMultipartUploadsOutput {
-            bucket: Some(ask.bucket),
+            bucket: Some(hide_controls(ask.bucket)),
             common_prefixes: Some(prefixes.into_iter().map(prefix_of).collect()),
             delimiter: ask.delimiter.map(write),
             encoding_type: ask.encoding_type,
@@ -368,9 +369,9 @@ fn completed(
         CompleteMultipartUploadOutput {
             checksum_type: sums.checksum_type.clone(),
             location: Some(location),
-            bucket: Some(ask.bucket),
+            bucket: Some(hide_controls(ask.bucket)),
             e_tag: etag(&object.etag),
-            key: Some(ask.key),
+            key: Some(hide_controls(ask.key)),
         },
         sums
     ))

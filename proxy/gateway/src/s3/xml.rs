@@ -159,3 +159,30 @@ impl http_body::Body for Watched {
         self.body.size_hint()
     }
 }
+
+/// Stands for the start of a character reference until s3s has written a response. It is no
+/// character of XML itself.
+const REFERENCE: char = '\u{FFFF}';
+
+/// Gets control characters past s3s, which would fail a whole listing for one such name.
+pub(super) fn hide_controls(text: String) -> String {
+    let is_hidden = |it: char| it < ' ' && !matches!(it, '\t' | '\n') || it == REFERENCE;
+    if !text.contains(is_hidden) {
+        return text;
+    }
+    let hide = |it: char| {
+        if is_hidden(it) {
+            format!("{REFERENCE}{:X};", u32::from(it))
+        } else {
+            it.into()
+        }
+    };
+    text.chars().map(hide).collect()
+}
+
+/// Turns what [`hide_controls`] wrote into references, as S3 sends them.
+pub(super) fn show_controls(xml: &[u8]) -> Option<String> {
+    let xml = std::str::from_utf8(xml).ok()?;
+    xml.contains(REFERENCE)
+        .then(|| xml.replace(REFERENCE, "&#x"))
+}
