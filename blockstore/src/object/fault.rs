@@ -244,6 +244,10 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
         }
     }
     Fault::Error(match error {
+        // An empty listing is a success, so this is no proof that anything is absent.
+        Error::NotFound { .. } if operation == "list" && status(&text) == Some(404) => {
+            denied("check the bucket URL, region and credentials")
+        }
         Error::NotFound { .. } => StoreError::NotFound { key },
         Error::AlreadyExists { .. } | Error::Precondition { .. } => {
             StoreError::AlreadyExists { key, detail: said }
@@ -401,6 +405,16 @@ mod tests {
             ),
             Fault::NoConditions
         ));
+    }
+
+    #[test]
+    fn a_listing_that_gets_404_says_nothing_about_objects() {
+        let error = Error::NotFound {
+            path: "k".to_owned(),
+            source: "Server returned non-2xx status code: 404 Not Found: ".into(),
+        };
+        let fault = classify("list", "k", error);
+        assert!(matches!(fault, Fault::Error(it) if it.kind() == Kind::Denied));
     }
 
     #[test]

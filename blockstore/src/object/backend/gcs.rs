@@ -193,6 +193,8 @@ pub(in crate::object) fn open(
         .with_base_url(&place.endpoint)
         .with_bucket_name(&place.bucket)
         .with_client_options(http.client)
+        // Batches need the JSON API, which a proxy or an endpoint may not offer.
+        .with_disable_bulk_delete(true)
         .with_retry(http.retry);
     let (name, key) = match &source {
         Source::Key(key) => ("the service account key", Some(key.clone())),
