@@ -854,7 +854,8 @@ fn a_mount_that_reads_what_is_complete_needs_nothing_from_the_source() {
     assert_eq!(shown, before, "what is not copied is not shown");
     regions.worker(&[]).success();
     wait_for("the new state to be shown", Duration::from_secs(30), || {
-        (tree(&seen.path) == after).then_some(())
+        // A walk would fail if that file vanished under it.
+        (!seen.join("30-1").exists() && tree(&seen.path) == after).then_some(())
     });
     let away = regions.bucket("away");
     fs::rename(regions.bucket("source"), &away).unwrap();

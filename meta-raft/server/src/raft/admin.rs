@@ -142,6 +142,12 @@ impl From<ProposeError> for AdminError {
 }
 
 impl RaftAdmin {
+    /// For tests that decide an election.
+    #[doc(hidden)]
+    pub fn openraft(&self) -> &Raft {
+        &self.raft
+    }
+
     /// Forms a cluster of this node alone and gives it an id. Repeating a half-done init completes it.
     pub async fn init(&self) -> Result<ClusterId, AdminError> {
         let peer = RaftPeer::new(&self.address, self.identity.store);

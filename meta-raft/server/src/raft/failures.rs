@@ -8,8 +8,7 @@ use super::admin::{AdminError, refused, unavailable};
 use super::types::TypeConfig;
 use crate::proposer::forwarded;
 
-/// Errors of the stores are all of this type; openraft writes it before what they say, and behind that the cause once more.
-const TYPE: &str = "std::io::error::Error: ";
+/// openraft writes the type of a store's error before its text, and behind that the cause once more.
 const CAUSE: &str = "; source: ";
 
 /// Why the node has stopped.
@@ -19,7 +18,8 @@ pub fn why_stopped(fatal: &Fatal<TypeConfig>) -> String {
             let said = error
                 .source()
                 .map_or_else(|| error.to_string(), |it| it.to_string());
-            let said = said.strip_prefix(TYPE).unwrap_or(&said);
+            let kind = format!("{}: ", std::any::type_name::<std::io::Error>());
+            let said = said.strip_prefix(&kind).unwrap_or(&said);
             said.split(CAUSE).next().unwrap_or(said).to_owned()
         }
         Fatal::Panicked => "an internal error; see the node's log".to_owned(),

@@ -37,6 +37,13 @@ impl Cluster {
             raft.election_min = Duration::from_millis(300) * patience;
             raft.election_max = 2 * raft.election_min;
             self.start(*id).await;
+            if *id != ids[0] {
+                // A restarted node would vote for nobody until its long timeout has passed.
+                let raft = self.nodes[id].raft().openraft();
+                let vote = raft.with_raft_state(|it| *it.vote_ref()).await.unwrap();
+                let release = openraft::raft::TransferLeaderRequest::new(vote, 0, None);
+                raft.handle_transfer_leader(release).await.unwrap().unwrap();
+            }
         }
     }
 
