@@ -81,8 +81,10 @@ fn headers_that_s3_takes_as_text_come_back_as_they_were() {
     expect(
         curl(&["-X", "PUT", "-H", headers[1], link.as_str()]),
         403,
-        &["SignatureDoesNotMatch"],
+        &["SignatureDoesNotMatch", "SHA-256 of the token"],
     );
+    // CloudFront adds this after the client has signed.
+    expect(curl(&["-H", "x-amz-cf-id: a", link.as_str()]), 200, &[]);
 }
 
 #[test]
@@ -98,6 +100,10 @@ fn a_control_character_in_a_key_is_written_as_a_reference() {
     );
     expect(gateway.ask("GET", "bucket?uploads=", &[]), 200, &key);
     expect(gateway.ask("GET", "bucket/b%01", &[]), 404, &["b&#x1;"]);
+    let tagged = ["-H", "x-amz-tagging: a=x%01y", "-d", "content"];
+    expect(gateway.ask_with("PUT", "bucket/tagged", &tagged), 200, &[]);
+    let tags = gateway.ask("GET", "bucket/tagged?tagging=", &[]);
+    expect(tags, 200, &["<Value>x&#x1;y</Value>"]);
 }
 
 #[test]

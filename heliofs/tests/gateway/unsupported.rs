@@ -70,6 +70,7 @@ fn unknown_s3_operations_get_501() {
         ),
         ("GET", "bucket/file?annotation=", None),
         ("GET", "bucket?abac=", None),
+        ("GET", "bucket?events=all", None),
         ("PUT", "absent?abac=", None),
         ("DELETE", "empty?metadataConfiguration=", None),
     ] {

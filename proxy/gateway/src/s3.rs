@@ -73,6 +73,7 @@ pub fn service(
             config.put_object_max_size,
         ) = (None, None);
         config.normalize_content_length = false;
+        config.unsigned_amz_header_allowlist = signed_headers::EXEMPT.map(String::from).into();
         // The checks before s3s go by the method and the query, so `x-id` must not choose.
         config.operation_id_routing = false;
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
@@ -102,7 +103,8 @@ pub fn service(
 /// Answers the request `id`, with what the library leaves undone.
 pub(crate) async fn answer(service: &S3Service, mut request: Request, id: &str) -> Response {
     form::mark(&mut request);
-    if let Err(error) = signatures::check(&request) {
+    let checked = signatures::check(&request).and_then(|()| sums::check_trailer(request.headers()));
+    if let Err(error) = checked {
         return errors::respond(error, id);
     }
     let payload = request.headers().get("x-amz-content-sha256");
@@ -299,8 +301,12 @@ impl S3 for Answers {
     ) -> Answer<GetObjectTaggingOutput> {
         content::check_version(request.input.version_id.as_deref())?;
         let found = self.find(&request.input.bucket, &request.input.key).await?;
+        let shown = |tag: Tag| Tag {
+            key: tag.key.map(xml::hide_controls),
+            value: tag.value.map(xml::hide_controls),
+        };
         Ok(S3Response::new(GetObjectTaggingOutput {
-            tag_set: headers::tags(&found),
+            tag_set: headers::tags(&found).into_iter().map(shown).collect(),
             version_id: None,
         }))
     }

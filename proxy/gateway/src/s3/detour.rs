@@ -92,7 +92,7 @@ fn unusual_source(headers: &HeaderMap) -> Option<(String, HeaderValue)> {
 fn is_unusual_override((name, value): &(String, String)) -> bool {
     match name.strip_prefix("response-") {
         Some("expires") => !is_date(value),
-        Some(name) => STORED.contains(&name) && !value.is_ascii(),
+        Some(name) => STORED.contains(&name) && !value.is_ascii() && header_value(value).is_some(),
         None => false,
     }
 }

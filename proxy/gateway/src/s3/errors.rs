@@ -126,6 +126,7 @@ pub(super) fn finish(mut response: s3s::HttpResponse, id: &str) -> Response {
         }
         if let Some(start) = xml.strip_suffix(b"</Error>").filter(|_| is_error) {
             let start = String::from_utf8_lossy(start);
+            let start = with_hint(&start).map_or(start, Into::into);
             let message = missing_message(&start).unwrap_or_default();
             xml = format!(
                 "{start}{message}{fields}<RequestId>{id}</RequestId><HostId>{id}</HostId></Error>"
@@ -136,13 +137,17 @@ pub(super) fn finish(mut response: s3s::HttpResponse, id: &str) -> Response {
     })
 }
 
+/// Adds to the library's message about a wrong signature where the right key comes from.
+fn with_hint(xml: &str) -> Option<String> {
+    let start = xml.strip_suffix("</Message>")?;
+    let hint = "The secret key is the SHA-256 of the token.";
+    let is_generic =
+        start.contains("<Code>SignatureDoesNotMatch</Code><Message>The request signature");
+    is_generic.then(|| format!("{start} {hint}</Message>"))
+}
+
 /// A message for an error of the library that has only a code: clients show "Unknown" otherwise.
 fn missing_message(xml: &str) -> Option<String> {
-    let message = match xml.strip_suffix("</Code>")?.rsplit('>').next()? {
-        "SignatureDoesNotMatch" => {
-            "the signature is wrong: the secret key is the SHA-256 of the token"
-        }
-        code => code,
-    };
+    let message = xml.strip_suffix("</Code>")?.rsplit('>').next()?;
     Some(format!("<Message>{message}</Message>"))
 }

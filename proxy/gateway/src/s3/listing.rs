@@ -136,7 +136,7 @@ impl Answers {
             prefix: Some(encoding.write(ask.prefix.unwrap_or_default())),
             max_keys: Some(max),
             key_count: i32::try_from(page.count()).ok(),
-            continuation_token: ask.continuation_token,
+            continuation_token: ask.continuation_token.map(hide_controls),
             is_truncated: Some(page.next.is_some()),
             // XML does not carry all characters that a key may have.
             next_continuation_token: page.next.as_deref().map(escape),
@@ -175,7 +175,7 @@ impl Answers {
             name: Some(hide_controls(ask.bucket)),
             prefix: Some(encoding.write(ask.prefix.unwrap_or_default())),
             key_marker: Some(encoding.write(ask.key_marker.unwrap_or_default())),
-            version_id_marker: ask.version_id_marker,
+            version_id_marker: ask.version_id_marker.map(hide_controls),
             max_keys: Some(max),
             is_truncated: Some(page.next.is_some()),
             next_version_id_marker: page.next.is_some().then(|| "null".to_owned()),

@@ -98,6 +98,10 @@ fn accepts(operation: &str, name: &str, value: &str, headers: &HeaderMap) -> boo
     if name == "x-id" {
         return value == operation;
     }
+    // MinIO's clients wait for notifications with it, and would take a listing for those.
+    if name == "events" && operation == "ListObjects" {
+        return false;
+    }
     let lowercase = name.to_ascii_lowercase();
     // A form has fields for them, and no signature covers its query.
     if query::is_header(&lowercase) {

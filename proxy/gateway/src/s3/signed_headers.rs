@@ -8,7 +8,7 @@ use s3s::{S3Result, s3_error};
 
 /// The payload hash can only make a request fail. CloudFront adds its request id in transit, and
 /// the gateway never reads it.
-const EXEMPT: [&str; 2] = ["x-amz-content-sha256", "x-amz-cf-id"];
+pub(super) const EXEMPT: [&str; 2] = ["x-amz-content-sha256", "x-amz-cf-id"];
 
 /// The header list of the signature that s3s verified. A request can carry several signatures, so
 /// the order here must be the library's: form, query, `Authorization`.

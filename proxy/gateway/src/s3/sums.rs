@@ -62,6 +62,22 @@ fn unknown(name: &str) -> S3Error {
     )
 }
 
+fn several() -> S3Error {
+    s3_error!(
+        InvalidRequest,
+        "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed."
+    )
+}
+
+/// Rejects several checksums in the trailer before s3s does, which has another code for it than S3.
+pub(super) fn check_trailer(headers: &HeaderMap) -> S3Result<()> {
+    let names = headers.get("x-amz-trailer").and_then(|it| it.to_str().ok());
+    if names.is_some_and(|it| it.matches("x-amz-checksum-").count() > 1) {
+        return Err(several());
+    }
+    Ok(())
+}
+
 /// Sums of one body.
 pub(super) struct Sums {
     hasher: ChecksumHasher,
@@ -118,10 +134,7 @@ impl Sums {
                 .filter(|name| field(&mut said, name).is_some()),
         );
         if named.len() > 1 {
-            return Err(s3_error!(
-                InvalidRequest,
-                "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed."
-            ));
+            return Err(several());
         }
         let algorithm = text("x-amz-sdk-checksum-algorithm");
         match named.first() {

@@ -352,7 +352,7 @@ impl Answers {
             next_key_marker: Some(write(next.0)),
             next_upload_id_marker: Some(next.1),
             prefix: ask.prefix.map(write),
-            upload_id_marker: Some(marker.1.unwrap_or_default()),
+            upload_id_marker: Some(hide_controls(marker.1.unwrap_or_default())),
             uploads: Some(uploads),
             ..ListMultipartUploadsOutput::default()
         }))

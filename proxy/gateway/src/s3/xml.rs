@@ -160,13 +160,13 @@ impl http_body::Body for Watched {
     }
 }
 
-/// Stands for the start of a character reference until s3s has written a response. It is no
-/// character of XML itself.
-const REFERENCE: char = '\u{FFFF}';
+/// Stands for the start of a character reference until s3s has written a response. No valid
+/// XML has its first character.
+const REFERENCE: &str = "\u{FFFF}#x";
 
 /// Gets control characters past s3s, which would fail a whole listing for one such name.
 pub(super) fn hide_controls(text: String) -> String {
-    let is_hidden = |it: char| it < ' ' && !matches!(it, '\t' | '\n') || it == REFERENCE;
+    let is_hidden = |it: char| it < ' ' && !matches!(it, '\t' | '\n') || REFERENCE.starts_with(it);
     if !text.contains(is_hidden) {
         return text;
     }
