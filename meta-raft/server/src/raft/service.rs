@@ -182,7 +182,14 @@ impl RaftTransport for TransportService {
 
     async fn vote(&self, request: Request<v1::VoteRequest>) -> Answer<v1::VoteResponse> {
         self.admit(request.metadata(), request.extensions()).await?;
-        let (vote, kind) = wire::vote_request_from_wire(request.into_inner()).map_err(bad)?;
+        let is_unnamed_transfer = wire::is_unnamed_transfer(request.get_ref());
+        let (mut vote, kind) = wire::vote_request_from_wire(request.into_inner()).map_err(bad)?;
+        if is_unnamed_transfer {
+            let own = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+            let own = own.map_err(stopped)?;
+            let is_before = own.committed && own.leader_id.term + 1 == vote.vote.leader_id.term;
+            vote.leadership_transfer_from = is_before.then_some(own);
+        }
         let response = match kind {
             VoteKind::PreVote => self.raft.pre_vote(vote).await,
             VoteKind::Vote => self.raft.vote(vote).await,

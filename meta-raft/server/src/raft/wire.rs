@@ -230,10 +230,16 @@ pub fn vote_request_from_wire(
         vote_from_wire(request.vote)?,
         request.last_log_id.map(log_id_from_wire),
     );
-    // The flag alone names no leader. That leader's own request then ends the lease.
     let from = request.transfer_from.map(|it| vote_from_wire(Some(it)));
     vote.leadership_transfer_from = from.transpose()?;
     Ok((vote, kind))
+}
+
+/// Whether a node of 0.4.0 or earlier stands because its leader has asked it to. It does not say
+/// which leader, so it is taken to be the one of the term before.
+pub(super) fn is_unnamed_transfer(request: &v1::VoteRequest) -> bool {
+    let flags = request.extra.first().copied().unwrap_or_default();
+    flags & LEADERSHIP_TRANSFER != 0 && request.transfer_from.is_none()
 }
 
 /// The answer to a vote request.
@@ -271,4 +277,24 @@ pub fn append_request_from_wire(
             .collect::<Result<_, _>>()?,
         leader_commit: request.leader_commit.map(log_id_from_wire),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_names_its_leader_unless_an_earlier_release_has_sent_it() {
+        let mut request = VoteRequest::new(Vote::new(3, 2), None);
+        assert!(!is_unnamed_transfer(&vote_request_to_wire(
+            &request,
+            VoteKind::Vote
+        )));
+        request.leadership_transfer_from = Some(Vote::new_committed(2, 1));
+        let mut sent = vote_request_to_wire(&request, VoteKind::Vote);
+        assert!(!is_unnamed_transfer(&sent));
+        assert_eq!(vote_request_from_wire(sent.clone()).unwrap().0, request);
+        sent.transfer_from = None;
+        assert!(is_unnamed_transfer(&sent));
+    }
 }
