@@ -108,8 +108,9 @@ RETRY = """
     """
 
 FAILING = {
-    "never written": """
-        with contextlib.suppress(LookupError), fsspec.open(url, "w", encoding="utf-88"): pass
+    "never written": 'fs.open(url, "wb")',
+    "unknown encoding": """
+        with fsspec.open(url, "w", encoding="utf-88"): pass
         """,
     "retried with open": RETRY.format('with fs.open(url, "w") as f: f.write("old")'),
     "retried without close": RETRY.format('fs.open(url, "w").write("old")'),
