@@ -94,6 +94,56 @@ check('unmapped')
 
 #[test]
 #[ignore = "needs root, FUSE and Linux 6.18"]
+fn renames_links_and_truncations_of_another_host_wait_for_unmapped_data() {
+    on_two_hosts(
+        "
+def unmapped(name):
+    unmap(write_mapped(name))
+    return f'{there}/{name}'
+def is_committed(name):
+    return os.stat(f'{there}/{name}').st_blocks * 512 == SIZE
+os.rename(unmapped('a'), f'{there}/renamed')
+assert is_committed('renamed')
+os.link(unmapped('b'), f'{there}/linked')
+assert is_committed('linked')
+os.makedirs('tree/deep')
+unmapped('tree/deep/c')
+os.rename(f'{there}/tree', f'{there}/moved')
+assert is_committed('moved/deep/c')
+os.truncate(unmapped('cut'), 1)
+assert open(f'{there}/cut', 'rb').read() == b'x'
+",
+    );
+}
+
+/// Each flush outlasts the 3 seconds after which the leader postpones a command.
+#[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
+fn a_rename_succeeds_beside_another_hosts_mappings_that_never_stop_coming() {
+    on_two_hosts(
+        "
+import threading, time
+fd, done = os.open('out', os.O_RDWR | os.O_CREAT), threading.Event()
+os.ftruncate(fd, 1 << 30)
+def store(offset, size):
+    pages = libc.mmap(None, ctypes.c_size_t(size), 3, 1, fd, ctypes.c_long(offset))
+    ctypes.memset(pages, ord('x'), size)
+    assert libc.munmap(pages, ctypes.c_size_t(size)) == 0
+def keep_storing(offset):
+    while not done.wait(0.2):
+        store(offset, SIZE)
+        offset += SIZE
+store(0, 20 * SIZE)
+threading.Thread(target=keep_storing, args=(20 * SIZE,), daemon=True).start()
+os.rename(f'{there}/out', f'{there}/renamed')
+done.set()
+assert os.stat(f'{there}/renamed').st_blocks * 512 >= 20 * SIZE
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
 fn a_time_and_a_capability_that_are_set_after_mapped_stores_stay() {
     on_two_hosts(
         "

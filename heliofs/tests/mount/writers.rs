@@ -247,6 +247,22 @@ fn an_open_does_not_fail_beside_a_writer_that_is_at_work_and_cannot_flush() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_log_is_rotated_beside_a_writer_that_is_at_work_and_cannot_flush() {
+    let cluster = without_expiry(1);
+    let (mount, other) = (cluster.mount("vol"), cluster.mount("vol"));
+    fs::create_dir(mount.join("logs")).unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let mut file = File::create(mount.join("logs/out")).unwrap();
+    file.write_all(&noise(300_000, 1)).unwrap();
+    fs::rename(other.join("logs/out"), other.join("logs/out.1")).unwrap();
+    fs::rename(other.join("logs"), other.join("old")).unwrap();
+    outage.end();
+    nix::unistd::close(file).unwrap();
+    assert!(fs::read(other.join("old/out.1")).unwrap() == noise(300_000, 1));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn an_open_during_the_writers_upgrade_or_recovery_gets_its_mapped_pages() {
     let cluster = without_expiry(1);
     let (here, there) = (cluster.mount("vol"), cluster.mount("vol"));
@@ -439,6 +455,7 @@ def work(path, offset, done):
         os.utime(fd, (1, 2))
         os.pwrite(fd, b'y', offset)
         os.fchmod(fd, 0o644)
+        os.ftruncate(fd, 2)
         os.close(os.open(path, os.O_RDONLY))
     os.close(fd)
     done.append(path)

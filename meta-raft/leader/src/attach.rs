@@ -313,6 +313,7 @@ impl Leader {
             asks_again: hello.asks_again,
             rights: rights.clone(),
             confined,
+            postponed: Default::default(),
         };
         tracing::debug!(session, volume = %hello.volume, host = %hello.host, "a session attached");
         spawn_boxed(Arc::new(stream).run(inbound, peers, caller));

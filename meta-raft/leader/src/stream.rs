@@ -6,6 +6,7 @@
 mod holds;
 pub(crate) mod mutation;
 mod pacing;
+mod postponed;
 mod reclaim;
 mod reveal;
 mod round;
@@ -24,6 +25,7 @@ use heliofs_proto::task::{long_future, spawn_boxed};
 use heliofs_proto::v1::{self, FsError, request::Body};
 use parking_lot::MutexGuard;
 
+use self::postponed::Postponed;
 use self::round::{Read, Round, Wishes};
 use crate::allowance::Account;
 use crate::chores::Chore;
@@ -61,6 +63,7 @@ pub(crate) struct SessionStream {
     pub rights: Rights,
     /// Of one that opens a directory.
     pub confined: Option<Confined>,
+    pub postponed: Postponed,
 }
 
 /// What ended, of what was under way. An error instead: the stream can't go on here.
@@ -201,6 +204,9 @@ impl SessionStream {
                 soft.cancel(self.ticket(*request));
             }
             soft.grants.confirmed(self.session, &frame.confirmed);
+        }
+        for (id, former) in frame.repeats {
+            self.postponed.repeated(former, id);
         }
         let accepting = BTreeSet::from_iter(frame.accepts_unflushed);
         let leasing = BTreeSet::from_iter(frame.wants_read_lease);

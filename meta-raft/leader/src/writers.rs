@@ -12,8 +12,8 @@ use heliofs_proto::v1::FsError;
 struct Writer {
     /// Why its last flush for an open has failed.
     rejection: Option<FsError>,
-    /// Its changes of the modification time that wait for the other writers.
-    time_changes: u32,
+    /// Its changes of the size or the modification time that wait for the other writers.
+    blocked: u32,
 }
 
 /// The writers of one volume.
@@ -89,16 +89,22 @@ impl Writers {
         self.except(session, ino).find_map(|(_, it)| it.rejection)
     }
 
-    /// Whether the writer's own change of the modification time waits for the other writers.
-    pub(crate) fn is_changing_time(&self, session: u64, ino: u64) -> bool {
-        let writer = self.by_file.get(&(ino, session));
-        writer.is_some_and(|it| it.time_changes > 0)
+    /// Whether a session other than `session` writes any file.
+    pub(crate) fn has_others(&self, session: u64) -> bool {
+        let ends = [self.by_session.first(), self.by_session.last()];
+        ends.into_iter().flatten().any(|it| it.0 != session)
     }
 
-    /// Such a wait begins (`change` is 1) or ends (-1).
-    pub(crate) fn count_time_change(&mut self, session: u64, ino: u64, change: i32) {
-        if let Some(writer) = self.by_file.get_mut(&(ino, session)) {
-            writer.time_changes = writer.time_changes.saturating_add_signed(change);
+    /// Whether the writer cannot flush, because its own change of the file waits for the others.
+    pub(crate) fn is_blocked(&self, session: u64, ino: u64) -> bool {
+        let writer = self.by_file.get(&(ino, session));
+        writer.is_some_and(|it| it.blocked > 0)
+    }
+
+    /// Such a wait for `file`, if there is one, begins (`change` is 1) or ends (-1).
+    pub(crate) fn count_blocked(&mut self, session: u64, file: Option<u64>, change: i32) {
+        if let Some(writer) = file.and_then(|ino| self.by_file.get_mut(&(ino, session))) {
+            writer.blocked = writer.blocked.saturating_add_signed(change);
         }
     }
 }

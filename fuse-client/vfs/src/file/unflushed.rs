@@ -64,6 +64,8 @@ pub(crate) struct Unflushed {
     is_late: bool,
     /// No writer has left since the first write, and no write has come from a mapping.
     is_in_progress: bool,
+    /// Counts those events, so that a flush can tell whether it has covered all of them.
+    departures: u64,
     /// Unanswered requests for a delegation that is to protect the data from its grant on.
     reclaims: u32,
     last_write: LastWrite,
@@ -210,7 +212,10 @@ impl Unflushed {
             }
         };
         self.mtime = Some(write.mtime);
-        self.is_in_progress = write.uid.is_some() && (is_first || self.is_in_progress);
+        self.is_in_progress |= is_first;
+        if write.uid.is_none() {
+            self.writer_leaves();
+        }
         if let Some(attributes) = &mut self.attributes {
             attributes.mtime = None;
         }
@@ -240,6 +245,7 @@ impl Unflushed {
     /// A writer closes the file or ends a lock, and may tell other hosts about the data.
     pub(crate) fn writer_leaves(&mut self) {
         self.is_in_progress = false;
+        self.departures += 1;
     }
 
     /// A writer begins to close the file, while the session surely has its locks.

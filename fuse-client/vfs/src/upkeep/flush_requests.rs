@@ -1,4 +1,4 @@
-//! Flushes the files that other clients are about to open, or whose attributes they are about to set.
+//! Flushes the files that other clients are about to open, publish or change.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -34,7 +34,10 @@ impl Upkeep {
             self.cx.spawn_until_stop(async move {
                 let error = match scope {
                     FlushScope::Attributes => upkeep.flush_attributes(&session, ino).await,
-                    FlushScope::Buffered => upkeep.flush_buffered(&session, ino).await,
+                    FlushScope::Finished if upkeep.is_in_progress(ino) => FsError::None,
+                    FlushScope::Finished | FlushScope::Buffered => {
+                        upkeep.flush_buffered(&session, ino).await
+                    }
                     FlushScope::All => upkeep.flush_with_mappings(&session, ino).await,
                 };
                 for request in requests {

@@ -95,6 +95,8 @@ struct Pending {
     keeps_removed: bool,
     /// A mutation that was rejected for lack of space, and has been sent again.
     has_lacked_space: bool,
+    /// The id under which the leader has last postponed this mutation.
+    repeats: Option<u64>,
     /// Recalls that have overtaken its answer: what that grants may be returned already.
     recalls: Vec<Recalled>,
 }
@@ -281,6 +283,7 @@ impl State {
             keeps_open: false,
             keeps_removed: false,
             has_lacked_space: false,
+            repeats: None,
             recalls: Vec::new(),
         };
         let is_parked = self.is_behind_given_up(&pending.body);

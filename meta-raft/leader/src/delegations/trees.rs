@@ -221,6 +221,20 @@ impl VolumeSessions {
         Ok(writers)
     }
 
+    /// The files in the tree at `top` that a session other than `by` may write, and perhaps others.
+    pub(crate) async fn written_below(&self, top: u64, by: u64) -> Result<Vec<u64>, Corruption> {
+        let mut written: Vec<(u64, u64)> = self.soft().writers.all().collect();
+        written.retain(|(_, session)| *session != by);
+        written.dedup_by_key(|(ino, _)| *ino);
+        let (mut trees, mut below) = (Trees::new(self.id, &[top]), Vec::new());
+        for (ino, _) in written {
+            let found = self.records.snapshot_view(|view| trees.find(view, ino))?;
+            below.extend(found.map(|_| ino));
+            tokio::task::yield_now().await;
+        }
+        Ok(below)
+    }
+
     /// The indexed delegations that matter in the trees at `tops`. For a file, that of its
     /// directory counts too.
     pub(crate) async fn delegations(

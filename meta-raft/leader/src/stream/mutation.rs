@@ -73,7 +73,7 @@ impl SessionStream {
                 // No reply: the client sends it again elsewhere, under the same sequence.
                 None => {
                     let is_admitted = stream.screen_for_fence(&mut command)?;
-                    let mut reply = stream.propose(command).await?;
+                    let mut reply = stream.propose(id, command).await?;
                     // The mount then returns the delegations that it had before the fence store.
                     reply.deferrable &= is_admitted;
                     reply
@@ -172,7 +172,7 @@ impl SessionStream {
 
     /// Proposes a command. The core refuses it while others hold what it names, and they are asked for that. A session that asks again is
     /// told so, and one command holds up none of its others; for the rest it is proposed again when the holds are returned.
-    async fn propose(&self, mut command: v1::Command) -> Result<v1::Reply, Failed> {
+    async fn propose(&self, id: u64, mut command: v1::Command) -> Result<v1::Reply, Failed> {
         let (leader, volume) = (&self.leader, &self.volume);
         volume.caches_known().await;
         let (session, asks_again) = (command.session, command.asks_again);
@@ -197,7 +197,7 @@ impl SessionStream {
             if !recalled.is_empty() {
                 continue;
             }
-            if let Some(file) = self.flush_before(&command).await? {
+            if let Some(file) = self.flush_before(id, &command).await? {
                 return self.postpone(&command, vec![file]).await;
             }
             let proposed = match asks_again {

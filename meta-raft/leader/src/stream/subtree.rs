@@ -32,7 +32,9 @@ impl SessionStream {
         if !self.volume.soft().has_other_holders(self.session) {
             return Ok(Vec::new());
         }
-        let tops = records.snapshot_view(|view| self.moved_directories(view, rename))?;
+        let mut moved = records.snapshot_view(|view| self.moved(view, rename))?;
+        moved.retain(|attr| attr.kind() == FileKind::Directory);
+        let tops: Vec<u64> = moved.iter().map(|attr| attr.ino).collect();
         if tops.is_empty() {
             return Ok(Vec::new());
         }
@@ -107,28 +109,28 @@ impl SessionStream {
         })
     }
 
-    fn moved_directories(
+    /// What `rename` gives a new name.
+    pub(super) fn moved(
         &self,
         view: &impl View,
         rename: &v1::Rename,
-    ) -> Result<Vec<u64>, Corruption> {
+    ) -> Result<Vec<v1::Attr>, Corruption> {
         let volume = self.volume.id;
         let other = rename
             .exchange
             .then_some((rename.new_parent, &rename.new_name));
-        let mut tops = Vec::new();
+        let mut moved = Vec::new();
         for (parent, name) in [(rename.parent, &rename.name)].into_iter().chain(other) {
-            let attr = found(query::lookup(view, volume, Ino(parent), name))?;
-            let Some(attr) = attr.filter(|attr| attr.kind() == FileKind::Directory) else {
+            let Some(attr) = found(query::lookup(view, volume, Ino(parent), name))? else {
                 continue;
             };
             // A token for one directory must not recall anything outside it.
             let limit = self.rights.directory;
             if limit.is_none() || limit == found(query::enclosure(view, volume, Ino(attr.ino)))? {
-                tops.push(attr.ino);
+                moved.push(attr);
             }
         }
-        Ok(tops)
+        Ok(moved)
     }
 
     /// The files in these trees that sessions without an index have open and whose records name a

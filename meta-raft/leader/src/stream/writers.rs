@@ -5,6 +5,7 @@ use std::time::Instant;
 use heliofs_proto::v1::{
     self, FileKind, FlushScope, Grant, command::Op, request::Body, response, set_time,
 };
+use meta_core::Corruption;
 
 use super::SessionStream;
 use super::round::Read;
@@ -54,35 +55,78 @@ impl SessionStream {
         waits
     }
 
-    /// Waits until the other writers have committed what would undo `command` later. Returns the
-    /// file if it has stopped waiting, which it does only if the session asks again.
+    /// Waits until the other writers have committed what `command` would publish, or what would undo
+    /// it later. Returns a file if it has stopped waiting, which it does only if the session asks
+    /// again.
     pub(super) async fn flush_before(
         &self,
+        id: u64,
         command: &v1::Command,
     ) -> Result<Option<Grant>, Failed> {
-        let Some((ino, scope)) = command.op.as_ref().and_then(endangered) else {
+        let (files, scope) = match &command.op {
+            Some(Op::Rename(rename)) => (self.written_below(rename).await?, FlushScope::Finished),
+            op => match op.as_ref().and_then(endangered) {
+                Some((ino, scope)) => (vec![ino], scope),
+                None => return Ok(None),
+            },
+        };
+        // The client does not flush a file while it sets its size or its time.
+        let blocked = match &command.op {
+            Some(Op::SetAttr(op)) if scope != FlushScope::Attributes => Some(op.ino),
+            _ => None,
+        };
+        let (session, now) = (self.session, Instant::now());
+        let Some(&ino) = files.first() else {
             return Ok(None);
         };
-        let (session, counted) = (self.session, i32::from(scope == FlushScope::Buffered));
-        let waits = {
+        let mut waits = {
             let mut soft = self.volume.soft();
-            let waits = soft.ask_writers(session, (ino, scope), Instant::now());
+            let ask = |ino: &u64| soft.ask_writers(session, (*ino, scope), now);
+            let earlier = self.postponed.take(id);
+            let waits = earlier.unwrap_or_else(|| files.iter().flat_map(ask).collect());
             if waits.is_empty() {
                 return Ok(None);
             }
-            soft.writers.count_time_change(session, ino, counted);
+            soft.writers.count_blocked(session, blocked, 1);
             waits
+        };
+        let flushed = async {
+            while let Some(returned) = waits.last_mut() {
+                // An error is how the wait ends, too.
+                returned.await.ok();
+                waits.pop();
+            }
         };
         let outcome = tokio::select! {
             biased;
-            flushed = super::all_returned(waits, &self.outbox) => flushed.map(|()| None),
+            () = flushed => Ok(None),
+            () = self.outbox.closed() => Err(Failed::MOVED),
             () = tokio::time::sleep(RECALL_WAIT), if self.asks_again => {
+                self.postponed.keep(id, waits);
                 Ok(Some(Grant { ino, ..Grant::default() }))
             }
         };
         let mut soft = self.volume.soft();
-        soft.writers.count_time_change(session, ino, -counted);
+        soft.writers.count_blocked(session, blocked, -1);
         outcome
+    }
+
+    /// The files that `rename` publishes and that other sessions may write.
+    async fn written_below(&self, rename: &v1::Rename) -> Result<Vec<u64>, Corruption> {
+        if !self.volume.soft().writers.has_others(self.session) {
+            return Ok(Vec::new());
+        }
+        let records = self.leader.records();
+        let mut files = Vec::new();
+        for moved in records.snapshot_view(|view| self.moved(view, rename))? {
+            if moved.kind() == FileKind::Directory {
+                let below = self.volume.written_below(moved.ino, self.session).await?;
+                files.extend(below);
+            } else {
+                files.push(moved.ino);
+            }
+        }
+        Ok(files)
     }
 }
 
@@ -98,8 +142,8 @@ fn opened_file(read: &Read, answer: &Answer) -> Option<u64> {
     (attr.kind() == FileKind::File).then_some(attr.ino)
 }
 
-/// The file in which a writer's later commit could undo `op`, and what that writer has to flush.
-/// The current time is in no danger, because a commit never replaces a newer one.
+/// The file that `op` publishes, or in which a writer's later commit could undo it, and what that
+/// writer has to flush. The current time is in no danger, because a commit never replaces a newer one.
 fn endangered(op: &Op) -> Option<(u64, FlushScope)> {
     let is_given = |time: Option<v1::SetTime>| {
         matches!(time.and_then(|it| it.to), Some(set_time::To::Nanos(_)))
@@ -107,9 +151,17 @@ fn endangered(op: &Op) -> Option<(u64, FlushScope)> {
     match op {
         Op::SetAttr(op) if op.keep_ctime => None,
         Op::SetAttr(op) if is_given(op.mtime) => Some((op.ino, FlushScope::Buffered)),
-        Op::SetAttr(op) if op.mode.or(op.uid).or(op.gid).is_some() || is_given(op.atime) => {
-            Some((op.ino, FlushScope::Attributes))
+        Op::SetAttr(op) => {
+            let sets_attributes = op.mode.or(op.uid).or(op.gid).is_some() || is_given(op.atime);
+            let scope = match (op.size.is_some(), sets_attributes) {
+                (true, true) => FlushScope::Buffered,
+                (true, false) => FlushScope::Finished,
+                (false, true) => FlushScope::Attributes,
+                (false, false) => return None,
+            };
+            Some((op.ino, scope))
         }
+        Op::Link(op) => Some((op.ino, FlushScope::Finished)),
         Op::SetXattr(op) if op.name == ACCESS_ACL => Some((op.ino, FlushScope::Attributes)),
         _ => None,
     }

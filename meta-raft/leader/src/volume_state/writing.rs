@@ -59,10 +59,10 @@ impl VolumeState {
         now: Instant,
     ) -> Vec<Returned> {
         let is_asked = |writer: &u64| {
-            // A client cannot flush while it sets the time, so two of them would wait for each
-            // other. Either time may win, and both replace the times of earlier writes.
-            let is_blocked =
-                scope == FlushScope::Buffered && self.writers.is_changing_time(*writer, ino);
+            // Two clients that set the size or the time would wait for each other. Their calls are
+            // concurrent, so either may come first.
+            let is_blocked = matches!(scope, FlushScope::Buffered | FlushScope::Finished)
+                && self.writers.is_blocked(*writer, ino);
             let known = self.sessions.get(*writer);
             !self.mirror && !is_blocked && known.is_some_and(|it| !it.is_unresponsive(now))
         };

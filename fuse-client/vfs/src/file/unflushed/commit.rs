@@ -29,6 +29,7 @@ pub(crate) struct Flush {
     hidden: Vec<Arc<StagedRecord>>,
     /// Its data was written before others were let in. What comes later was not.
     is_late: bool,
+    departures: u64,
 }
 
 impl Sealed {
@@ -80,6 +81,7 @@ impl Unflushed {
             sealed: self.sealed(),
             hidden: self.pieces.take_hidden(),
             is_late: self.is_late,
+            departures: self.departures,
         }
     }
 
@@ -88,6 +90,7 @@ impl Unflushed {
             self.stored(flush.sealed);
             self.health.reset();
             self.is_late &= !flush.is_late;
+            self.is_in_progress |= self.departures == flush.departures;
         } else {
             self.pieces.hide(flush.hidden);
         }
@@ -188,6 +191,20 @@ impl Unflushed {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_is_in_progress_again_once_a_flush_has_covered_every_close() {
+        for closes_meanwhile in [false, true] {
+            let mut data = Unflushed::default();
+            data.writer_leaves();
+            let flush = data.begin_flush();
+            if closes_meanwhile {
+                data.writer_leaves();
+            }
+            data.end_flush(flush, true);
+            assert_eq!(data.is_in_progress(), !closes_meanwhile);
+        }
+    }
 
     #[test]
     fn bytes_stay_buffered_until_their_own_extent_is_committed() {

@@ -41,7 +41,7 @@ impl State {
         completions: &mut Vec<Completion>,
     ) -> bool {
         let id = response.id;
-        let Some(pending) = self.pending.remove(&id) else {
+        let Some(mut pending) = self.pending.remove(&id) else {
             // The deadline passed before, or it is the answer to a release.
             return false;
         };
@@ -50,6 +50,7 @@ impl State {
             self.asked(waiter);
         }
         if !response.leased.is_empty() && !self.is_probe(&pending) {
+            pending.repeats = Some(id);
             self.ask_again(pending, response.leased, now);
             return false;
         }

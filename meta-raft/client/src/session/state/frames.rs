@@ -123,6 +123,7 @@ impl State {
             frame
                 .keeps_removed
                 .extend(pending.keeps_removed.then_some(id));
+            frame.repeats.extend(pending.repeats.map(|it| (id, it)));
             // The leader decides. A file that is closed, and has no data to be stored, needs no hold.
             for create in creates(command) {
                 create.hold = match create.kind() {
