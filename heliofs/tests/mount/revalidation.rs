@@ -136,6 +136,30 @@ finally:
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn the_root_and_an_open_directory_show_an_acl_that_was_set_without_a_session() {
+    let cluster = cluster();
+    let (here, there) = (cluster.mount("vol"), cluster.mount("vol"));
+    std::fs::create_dir(there.join("open")).unwrap();
+    let open = std::fs::File::open(here.join("open")).unwrap();
+    let have_acls = || {
+        let (name, none) = ("system.posix_acl_access", &mut [0_u8; 0][..]);
+        let of_root = rustix::fs::getxattr(&here.path, name, &mut *none);
+        [of_root, rustix::fs::fgetxattr(&open, name, none)].map(|it| it.is_ok())
+    };
+    assert_eq!(have_acls(), [false; 2]);
+    // The mount remembers for two seconds which attributes it has given to the kernel.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    super::fencing::lose_session(&cluster, &here);
+    let mut setfacl = Command::new("setfacl");
+    setfacl.args(["-m", "u:7:r", ".", "open"]);
+    run(setfacl.current_dir(&there.path)).success();
+    support::wait_for("both ACLs", super::vanishing::PATIENCE, || {
+        (have_acls() == [true; 2]).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_reader_sees_unlocked_appends_where_they_are_stored() {
     on_two_mounts(
         "

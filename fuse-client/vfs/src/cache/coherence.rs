@@ -597,6 +597,11 @@ impl Coherence {
         for span in told {
             attrs.extend(span.attrs);
         }
+        // A cached ACL has no timeout, and programs reach these without a lookup that renews it.
+        if self.is_mounted() {
+            attrs.push(self.root());
+            attrs.extend(self.open_dirs.lock().keys());
+        }
         let directories = self.dentries.lock().directories();
         for directory in directories {
             self.revoke(directory, None, false);
