@@ -5,8 +5,13 @@ use fuser::{InitFlags, KernelConfig, Version};
 /// Largest write and read request: what the kernel's default limit of 256 pages per request allows.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;
 
-/// Requests that the kernel may have under way on its own account (read-ahead, asynchronous I/O).
-const BACKGROUND_MAX: u16 = 128;
+/// Requests that the kernel may have under way on its own account. Reads that wait for a bucket
+/// share this queue with the releases and mapped pages of all files, so it is far longer than
+/// read-ahead needs. Each request keeps up to 1 MiB of pages locked.
+const BACKGROUND_MAX: u16 = 1024;
+
+/// From this many of them on, the kernel reads ahead only for a program that waits.
+const CONGESTED_FROM: u16 = 96;
 
 /// The protocol version that defines FUSE_HAS_SYNCFS. The kernel offers it only to a mount with
 /// CAP_SYS_ADMIN in the initial user namespace.
@@ -42,6 +47,7 @@ pub(super) fn negotiate(config: &mut KernelConfig) {
     // An error tells the nearest possible value, which is already the default then.
     let _ = config.set_max_write(REQUEST_BYTES_MAX);
     let _ = config.set_max_background(BACKGROUND_MAX);
+    let _ = config.set_congestion_threshold(CONGESTED_FROM);
     if config.kernel_abi() < HAS_SYNCFS_SINCE
         || config.add_capabilities(InitFlags::FUSE_HAS_SYNCFS).is_err()
     {

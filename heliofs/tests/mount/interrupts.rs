@@ -145,6 +145,38 @@ fn calls_that_wait_for_the_cluster_end_on_sigkill_and_ctrl_c() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn many_reads_that_wait_for_the_bucket_do_not_delay_the_end_of_a_lock() {
+    let (cluster, writer) = start(&[]);
+    for name in 0..200 {
+        fs::write(writer.join(name.to_string()), [7; 300 << 10]).unwrap();
+    }
+    let mount = cluster.mount("signals");
+    let outage = outage(&cluster);
+    let setup = "
+import threading
+lock = os.open('lock', os.O_RDWR | os.O_CREAT)
+fcntl.flock(lock, fcntl.LOCK_EX)
+files = [os.open(str(name), os.O_RDONLY) for name in range(200)]
+readers = [threading.Thread(target=os.read, args=(it, 128 << 10)) for it in files]
+[it.start() for it in readers]
+def waits(reader):
+    channel = open(f'/proc/self/task/{reader.native_id}/wchan').read()
+    return any(it in channel for it in ('folio', 'fuse', 'request_wait', 'wait_on_page'))
+while not all(map(waits, readers)): time.sleep(.01)
+os.close(lock)";
+    let mut readers = Program::prepare(&mount, setup, "");
+    Program::prepare(
+        &writer,
+        "fcntl.flock(os.open('lock', 0), fcntl.LOCK_EX)",
+        "",
+    );
+    outage.end();
+    fs::write(readers.scratch.path().join("go"), "").unwrap();
+    assert!(readers.process.wait(PATIENCE * 3).success());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn harmless_signals_cause_no_eintr_and_do_not_hide_a_later_sigkill() {
     let (cluster, mount) = start(&[]);
     let outage = outage(&cluster);
