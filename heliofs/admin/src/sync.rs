@@ -751,6 +751,40 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_link_in_the_destination_does_not_count_as_a_copy_of_its_target() {
+        let deleting = Rules {
+            delete_dst: true,
+            ignore_existing: true,
+            ..Rules::default()
+        };
+        let replaced = ("from/old", "a longer file");
+        for (rules, target) in [(Rules::default(), replaced), (deleting, ("from/other", ""))] {
+            let root = tempfile::tempdir().unwrap();
+            let entries = [
+                ("from/latest", "same"),
+                ("to/old", "same"),
+                ("to/latest", "-> old"),
+                target,
+            ];
+            assert_eq!(sync(root.path(), &entries, rules).await, 0);
+            assert_eq!(fs::read(root.path().join("to/latest")).unwrap(), b"same");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_copy_that_replaces_a_link_is_as_private_as_its_target() {
+        use std::os::unix::fs::PermissionsExt;
+        let root = tempfile::tempdir().unwrap();
+        let target = root.path().join("secret");
+        fs::write(&target, "same").unwrap();
+        fs::set_permissions(&target, fs::Permissions::from_mode(0o600)).unwrap();
+        let entries = [("from/key", "same"), ("to/key", "-> ../secret")];
+        assert_eq!(sync(root.path(), &entries, Rules::default()).await, 0);
+        let copy = fs::symlink_metadata(root.path().join("to/key")).unwrap();
+        assert_eq!(copy.permissions().mode(), 0o100_600);
+    }
+
+    #[tokio::test]
     async fn a_file_replaces_a_directory_once_that_has_no_files() {
         let root = tempfile::tempdir().unwrap();
         let entries = [("from/out", "whole"), ("to/out/year/part", "old")];

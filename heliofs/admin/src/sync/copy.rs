@@ -81,16 +81,18 @@ impl Copier {
         let (Pair::Both(ours, theirs), Some(tree)) = (pair, self.destination.tree()) else {
             return step;
         };
-        if rules.force_update || rules.ignore_existing {
+        // A link is no copy, because the same run may replace or delete its target. With
+        // `--delete-src`, it may lead to the source, which `check_links` reports.
+        let is_kept = rules.ignore_existing && !rules.delete_dst;
+        if tree.was_link(&ours.key) && !is_kept && !rules.delete_src {
+            return Step::Copy;
+        }
+        if rules.force_update || rules.ignore_existing || self.source.is_bucket() {
             return step;
         }
-        let has_fine_times = !self.source.is_bucket();
         match (rules.update).then(|| compare_times(ours.modified, theirs.modified)) {
-            Some(Ordering::Greater) if has_fine_times => Step::Copy,
-            Some(Ordering::Less) if has_fine_times && step == Step::Copy => Step::Skip,
-            Some(Ordering::Less) => step,
-            // The target of a link may be deleted in the same run.
-            _ if rules.delete_dst && !rules.delete_src && tree.was_link(&ours.key) => Step::Copy,
+            Some(Ordering::Greater) => Step::Copy,
+            Some(Ordering::Less) if step == Step::Copy => Step::Skip,
             _ => step,
         }
     }

@@ -10,12 +10,15 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use heliofs_proto::names;
+use heliofs_proto::v1::{Attr, FileKind};
 use heliofs_sdk::internal::blocking::Inode;
+use heliofs_vfs::fs::attr::AttrChange;
 use rustix::fs::FileType;
 use tokio::sync::Semaphore;
 
 pub(super) use self::file::File;
 pub(super) use self::stat::{Identity, Stat, file_kind, nanos};
+use super::tree::is_absent;
 
 /// A volume keeps these in its root directory. A sync neither deletes nor changes them.
 pub(super) const OF_THE_VOLUME: [&str; 2] = [names::TRASH, names::SNAPSHOTS];
@@ -63,6 +66,26 @@ fn name(path: &Path) -> &OsStr {
 
 fn inode(root: &Inode, path: &Path) -> io::Result<Inode> {
     Ok(root.at(root.resolve(path)?.ino))
+}
+
+/// Gives `file` the owner and the permissions of `old`. The cluster does that only for a file that
+/// is itself replaced, and not for the target of a link.
+fn pass_on(old: &Attr, file: &Inode) -> io::Result<()> {
+    let is_none = |error: &io::Error| error.raw_os_error() == Some(libc::ENODATA);
+    let acl = match file.at(old.ino).xattr(local::ACL.as_bytes()) {
+        Err(error) if is_none(&error) => None,
+        acl => Some(acl?),
+    };
+    match file.set_xattr(local::ACL.as_bytes(), acl.as_deref()) {
+        Err(error) if is_none(&error) => {}
+        set => set?,
+    }
+    file.set_attr(AttrChange {
+        mode: Some(old.mode & 0o777),
+        uid: Some(old.uid),
+        gid: Some(old.gid),
+        ..AttrChange::default()
+    })
 }
 
 impl Files {
@@ -161,19 +184,31 @@ impl Files {
     pub(super) fn create_beside(&self, path: &Path) -> io::Result<(File, Option<PathBuf>)> {
         let temporary = format!("{}{:032x}", names::SYNC_PREFIX, rand::random::<u128>());
         let temporary = parent(path).join(temporary);
-        let file = match self.volume() {
-            None => File::Local(local::create_like(&temporary, path)?.into()),
-            Some(root) => {
-                let directory = inode(root, parent(path))?;
-                match directory.create_unnamed() {
-                    Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
-                    created => return Ok((File::Volume(created?.into()), None)),
-                }
-                let replaced = directory.lookup(name(path))?;
-                let mode = replaced.map_or(0o666, |it| it.mode & 0o777);
-                File::Volume(directory.create(name(&temporary), mode)?.into())
-            }
+        let Some(root) = self.volume() else {
+            let file = File::Local(local::create_like(&temporary, path)?.into());
+            file.claim();
+            return Ok((file, Some(temporary)));
         };
+        let directory = inode(root, parent(path))?;
+        let replaced = directory.lookup(name(path))?;
+        let is_link = replaced.is_some_and(|it| it.kind() == FileKind::Symlink);
+        // A link that leads nowhere protects nothing.
+        let target = match is_link.then(|| root.resolve(path)).transpose() {
+            Err(error) if is_absent(&error) || error.raw_os_error() == Some(libc::ELOOP) => None,
+            target => target?.filter(|it| it.kind() == FileKind::File),
+        };
+        match directory.create_unnamed() {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+            created => {
+                let file = created?;
+                if let Some(target) = target {
+                    pass_on(&target, &file.inode)?;
+                }
+                return Ok((File::Volume(file.into()), None));
+            }
+        }
+        let mode = target.or(replaced).map_or(0o666, |it| it.mode & 0o777);
+        let file = File::Volume(directory.create(name(&temporary), mode)?.into());
         file.claim();
         Ok((file, Some(temporary)))
     }

@@ -454,3 +454,19 @@ fn no_command_passes_the_control_characters_of_a_name_on() {
         assert!(!ran.out.contains("\nlines"), "{command:?}: {shown}");
     }
 }
+
+#[test]
+fn the_copy_that_replaces_a_link_in_a_volume_is_as_private_as_its_target() {
+    let (cluster, url) = volume(&[], &[]);
+    let [linked, plain, back] = [(); 3].map(|()| scratch());
+    write(linked.path(), "secret", b"same");
+    let private = fs::Permissions::from_mode(0o600);
+    fs::set_permissions(linked.path().join("secret"), private).unwrap();
+    symlink("secret", linked.path().join("key")).unwrap();
+    write(plain.path(), "key", b"same");
+    synced(&cluster, &["-a", text(linked.path()), &url]);
+    synced(&cluster, &[text(plain.path()), &url]);
+    synced(&cluster, &["-a", &url, text(back.path())]);
+    let copy = fs::symlink_metadata(back.path().join("key")).unwrap();
+    assert_eq!(copy.mode(), 0o100_600);
+}

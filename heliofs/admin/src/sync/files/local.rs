@@ -5,16 +5,18 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
 use rustix::io::Errno;
 
-const ACL: &str = "system.posix_acl_access";
+pub(super) const ACL: &str = "system.posix_acl_access";
 
-/// Creates `path` with the access of the regular file `replaced`, if there is one.
+/// Creates `path` with the access of the regular file that `replaced` leads to, if there is one.
 pub(super) fn create_like(path: &Path, replaced: &Path) -> io::Result<File> {
-    let old = match fs::symlink_metadata(replaced) {
+    let old = match fs::metadata(replaced) {
         Ok(old) if old.is_file() => old,
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(error) if error.kind() != io::ErrorKind::NotFound && !replaced.is_symlink() => {
+            return Err(error);
+        }
         _ => return File::create_new(path),
     };
     let mut options = File::options();
@@ -37,7 +39,7 @@ fn pass_on(old: &Metadata, replaced: &Path, file: &File) -> io::Result<()> {
         .or_else(|_| fchown(file, None, Some(old.gid())))
         .is_ok();
     let mut acl = vec![0; heliofs_proto::limits::XATTR_VALUE_BYTES_MAX];
-    let passed = match lgetxattr(replaced, ACL, &mut acl[..]) {
+    let passed = match getxattr(replaced, ACL, &mut acl[..]) {
         Ok(length) if has_group => fsetxattr(file, ACL, &acl[..length], XattrFlags::empty()),
         Ok(_) => {
             return Err(io::Error::other(
