@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::support::cluster::HELIOFS;
 use crate::support::mirror::{
-    VOLUME, catch_up, copy_all, mirror_of, wait_complete, wait_for_problem,
+    VOLUME, catch_up, copy_all, mirror_of, mirror_status, wait_complete, wait_for_problem,
 };
 use crate::support::odd_s3::{Habit, OddS3};
 use crate::support::{Cluster, Mount, Process, Ran, noise, scratch};
@@ -198,6 +198,30 @@ fn a_full_replica_bucket_makes_the_mirror_unhealthy_until_it_has_space() {
     wait_complete(&regions.source, &regions.mirror, VOLUME);
     let status = regions.mirror.status();
     assert_eq!(status["healthy"], true, "{status}");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_denied_object_holds_the_complete_position_back_until_it_can_be_read() {
+    let regions = Regions::start();
+    regions.write();
+    let first = std::sync::OnceLock::new();
+    regions.west.gate(move |request, _| {
+        let is_denied = !request.target.contains(".heliofs")
+            && *first.get_or_init(|| request.target.clone()) == request.target;
+        is_denied.then_some((403, "AccessDenied"))
+    });
+    let url = regions.mirror.volume_url(VOLUME);
+    let worker = regions.mirror.run(&["mirror", "worker", &url, "--once"]);
+    worker.failure(4, "1 object could not be copied");
+    let status = mirror_status(&regions.mirror, VOLUME).unwrap();
+    assert_ne!(status["complete"], status["applied"], "{status}");
+
+    regions.west.gate(|_, _| None);
+    copy_all(&regions.mirror);
+    take_down(&regions.west);
+    let complete = ["--mirror-read", "complete"];
+    assert_reads(&Mount::of(&regions.mirror, VOLUME, &complete));
 }
 
 #[test]

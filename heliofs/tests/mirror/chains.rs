@@ -53,7 +53,11 @@ fn assert_reads(region: &Cluster, name: &str) {
 fn data_is_complete_only_once_the_middle_region_has_copied_it() {
     for has_bucket in [true, false] {
         let [west, middle, east] = chain(has_bucket);
-        let copier = east.mount(VOLUME);
+        let complete = ["--mirror-read", "complete"];
+        let copier = Mount::of(&east, VOLUME, if has_bucket { &[] } else { &complete });
+        if !has_bucket {
+            copier.process.wait_for_line("complete has no effect");
+        }
         write(&west, "file");
         catch_up(&west, &east, VOLUME);
         if has_bucket {

@@ -178,9 +178,14 @@ impl<'a> Transfer<'a> {
                 Err(error) if error.kind() == Kind::NotFound => {
                     "it is missing from the source bucket".clone_into(&mut reason);
                 }
-                // This object alone (archived, forbidden), if the marker can be read.
-                Err(error) if error.kind() == Kind::Denied => {
+                // No region can read it until an operator has restored it.
+                Err(error) if error.is_archived() => {
                     reason = format!("cannot read it from the source bucket: {error}");
+                }
+                // The object may be intact, so the complete position must not pass it.
+                Err(error) if error.kind() == Kind::Denied => {
+                    let why = format!("the source bucket denies access to an object: {error}");
+                    return Ok(Err(Ended::Postponed(why)));
                 }
                 Err(error) => return Err(error),
             }

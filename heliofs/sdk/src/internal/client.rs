@@ -223,6 +223,13 @@ pub fn attach_as(
                     && (!session.welcome().mirror
                         || regions::is_handed_over(&session.volume().await?));
             let welcome = session.welcome();
+            let is_complete = config.mirror_read == MirrorRead::Complete;
+            if is_complete && welcome.mirror && welcome.second.is_none() {
+                tracing::warn!(
+                    "--mirror-read complete has no effect, because this mirror has no replica \
+                     bucket; give it one with `heliofs mirror bucket`"
+                );
+            }
             let opened = open_buckets(&home, &welcome, &volume, worker.checks_buckets).await?;
             Ok(Attached {
                 options: fs_options(&config, deferral, &welcome, follows, is_mount),

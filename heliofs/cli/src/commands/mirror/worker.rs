@@ -34,6 +34,10 @@ use crate::show::{output, progress};
 /// How often progress is shown, and whether all is copied looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
+/// How long `--once` retries while copies fail and the backlog does not shrink, besides the time
+/// that it needs to try each object once.
+const STUCK_MAX: Duration = Duration::from_secs(60);
+
 /// What is copied where, and how fast.
 #[derive(Args)]
 pub(crate) struct Options {
@@ -44,7 +48,8 @@ pub(crate) struct Options {
     /// How many objects to copy concurrently.
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: u16,
-    /// Exit when everything that can be copied is copied, with status 4 if any objects are quarantined.
+    /// Exit when everything that can be copied is copied, with status 4 if objects are
+    /// quarantined or keep failing.
     #[arg(long)]
     once: bool,
     /// The most bytes per second to write to the replica bucket. 0 means no limit.
@@ -196,6 +201,7 @@ async fn watch(
     bar: &indicatif::ProgressBar,
 ) -> Outcome<u64> {
     let mut placed = Instant::now();
+    let (mut least_left, mut shrunk) = (u64::MAX, Instant::now());
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         if !options.once && placed.elapsed() >= health::CHECK_EVERY {
@@ -235,15 +241,29 @@ async fn watch(
         let done = host.progress.lock().clone();
         bar.set_length(done.copied_segments + done.under_way + done.waiting);
         bar.set_position(done.copied_segments);
-        if !options.once || done.under_way > 0 || done.waiting > 0 {
+        if !options.once || done.under_way > 0 {
             continue;
         }
         let target = session.region();
         let mirrors = target.cluster.mirror_status(Some(&target.volume)).await?;
-        let copies = mirrors.into_iter().find_map(|status| status.copies);
-        let copies = copies.unwrap_or_default();
-        if copies.walk == 0 && copies.backlog().0 == 0 {
+        let status = mirrors.into_iter().find(|it| it.copies.is_some());
+        let status = status.unwrap_or_default();
+        let copies = status.copies.unwrap_or_default();
+        let left = copies.backlog().0;
+        if copies.walk == 0 && left == 0 {
             return Ok(copies.quarantined_segments);
+        }
+        if copies.walk != 0 || left < least_left {
+            (least_left, shrunk) = (left, Instant::now());
+        }
+        let stalled = Duration::from_millis(status.copy_stalled_ms).min(shrunk.elapsed());
+        // The copier pauses for a second after failures.
+        let one_pass = Duration::from_secs(left / u64::from(options.threads));
+        if stalled >= STUCK_MAX + one_pass && !status.copy_error.is_empty() {
+            let objects = plural(left, "object", "objects");
+            let message = format!("{objects} could not be copied: {}", status.copy_error);
+            return Err(Failure::damaged(message)
+                .hint("remove the cause and repeat the command; without --once, it keeps trying"));
         }
     }
 }
