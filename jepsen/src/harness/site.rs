@@ -38,7 +38,7 @@ use crate::support::{Cluster, Disk, FaultyS3, Mount, Proxy, S3, scratch, wait_fo
 pub(crate) const VOLUME: &str = "chaos";
 
 /// Quick elections, and logs so short that followers are often behind them and get snapshots.
-const SETTINGS: &str = "[log]\nentries_min = 100\nentries_max = 400\n";
+const LOG_ENTRIES_MAX: u64 = 400;
 const TIMINGS: &str = "--heartbeat 100ms --election-min 500ms --election-max 1s";
 
 const DISK_MIB: u64 = 256;
@@ -131,7 +131,8 @@ impl Site {
         }
         let settings = scratch();
         let file = settings.path().join("meta.toml");
-        fs::write(&file, SETTINGS).expect("a new directory takes a file");
+        let log = format!("[log]\nentries_min = 100\nentries_max = {LOG_ENTRIES_MAX}\n");
+        fs::write(&file, log).expect("a new directory takes a file");
         let hosts = Hosts::new(plan.nodes);
         // It gets ready while the nodes do. It listens on its host's loopback: there is no way past the relay.
         let host = hosts.bucket();
@@ -244,6 +245,18 @@ impl Site {
         let mut nodes = status["nodes"].as_array().into_iter().flatten();
         let own = nodes.find(|it| it["node"] == self.cluster.nodes[node].id);
         own.and_then(|it| it["applied_index"].as_u64()).unwrap_or(0)
+    }
+
+    /// Waits until the running nodes have trimmed all that `node` has applied so far. The workloads
+    /// must first fill the log, so the time limit is for each part of it.
+    pub(crate) fn wait_for_trimmed(&self, node: usize) {
+        let index = self.applied(node);
+        for part in 1..=10 {
+            wait_for("further entries", Duration::from_secs(60), || {
+                (self.applied(node) >= index + part * LOG_ENTRIES_MAX / 10).then_some(())
+            });
+        }
+        self.cluster.wait_for_trimmed(index);
     }
 
     /// Waits until a node has what the leader has now.

@@ -115,7 +115,7 @@ fn fail_snapshot(site: &mut Site, random: &mut StdRng) {
     let behind = others[0];
     site.broken(format!("node {behind} falls behind the log"), |site| {
         site.cluster.kill_node(behind);
-        site.cluster.wait_for_trimmed(site.applied(leader));
+        site.wait_for_trimmed(leader);
     });
     let live = fs::read_to_string(site.cluster.nodes[behind].data_dir.join("CURRENT_STATE"));
     let live = live

@@ -195,7 +195,7 @@ fn snapshot(site: &mut Site, random: &mut StdRng) {
     let node = others[0];
     site.broken(format!("node {node} falls behind the log"), |site| {
         site.cluster.kill_node(node);
-        site.cluster.wait_for_trimmed(site.applied(leader));
+        site.wait_for_trimmed(leader);
         site.comes_back(|site| site.cluster.start_node(node));
         sleep(some_seconds(random, 0.0, 0.5));
         match random.random_range(0..3) {
