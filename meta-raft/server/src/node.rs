@@ -267,7 +267,8 @@ impl Node {
             term: 0,
         });
         let publish = publish_metrics(raft.clone(), sender, members_sender, cancel.clone());
-        tasks.spawn_boxed(publish);
+        // A follower's metrics change with every append, which must not wake another thread.
+        commits.spawn_boxed(tasks.track_future(publish));
         tasks.spawn_boxed(crate::raft::stall::run(raft.clone(), cancel.clone()));
         tasks.spawn_boxed(crate::raft::addresses::run(
             identity.node,
