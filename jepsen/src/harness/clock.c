@@ -4,6 +4,7 @@
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <sched.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -66,6 +67,12 @@ time_t time(time_t *into) {
 /* The deadline was made of this process's time of day; the kernel goes by the machine's. */
 int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *until) {
     struct timespec real = *until;
+    if (!wait_until) {
+        /* jemalloc's thread can get here before the constructor has run. Any wait may end early. */
+        pthread_mutex_unlock(mutex);
+        sched_yield();
+        return pthread_mutex_lock(mutex);
+    }
     if (offset)
         shift(&real, -*offset);
     return wait_until(condition, mutex, &real);
