@@ -55,7 +55,7 @@ pub(super) async fn play(cluster: &Arc<Cluster>, b: &Mount, end: End) -> FsResul
         }
         pause(4_000..5_000).await;
         let seen = other.read_all().await?;
-        b.truncate(other.ino, 0).await?;
+        // A truncation would wait for the silent writer, until its delegations are revoked.
         other.write_at(0, REPLACEMENT.into()).await?;
         other.store().await.map(|()| seen)
     };
