@@ -152,9 +152,15 @@ fn judge(file: &[u8], is_log: bool) -> Verdict {
             })
     };
     let is_valid = |at| record(file, at).is_some_and(|it| is_own(at, it));
+    // A process can die in the middle of a write over zeros, which then ends within a sector.
+    let is_cut_short = || {
+        let written = file.iter().rposition(|it| *it != 0).map_or(0, |at| at + 1);
+        is_log && is_unfinished(&file[..written], intact)
+    };
     if intact == file.len() || is_log && intact > 0 && is_zero(&file[intact..]) {
         Verdict::Whole
-    } else if is_unfinished(file, intact) && !(intact..file.len()).any(is_valid) {
+    } else if (is_unfinished(file, intact) || is_cut_short()) && !(intact..file.len()).any(is_valid)
+    {
         Verdict::Torn(intact)
     } else {
         Verdict::Damaged(intact)

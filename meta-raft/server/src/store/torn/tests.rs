@@ -84,6 +84,20 @@ fn the_last_record_may_be_cut_anywhere_but_garbage_at_the_end_is_damage() {
 }
 
 #[test]
+fn a_write_over_zeros_may_end_anywhere_but_a_flipped_bit_in_it_is_damage() {
+    let (_directory, log, ends) = database(&values(&[10, 700]));
+    let padded = [fs::read(log).unwrap(), vec![0; PAGE]].concat();
+    for length in ends[0] + HEADER..ends[1] {
+        let mut file = padded.clone();
+        file[length..].fill(0);
+        assert_eq!(judge_log(&file), Verdict::Torn(ends[0]), "{length}");
+    }
+    let mut file = padded;
+    file[ends[1] - 1] ^= 1;
+    assert_eq!(judge_log(&file), Verdict::Damaged(ends[0]));
+}
+
+#[test]
 fn records_that_begin_at_the_end_of_a_block_are_read() {
     for size in BLOCK - 50..BLOCK - 20 {
         let (_directory, log, ends) = database(&values(&[size, 10, 10]));
