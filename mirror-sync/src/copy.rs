@@ -432,6 +432,10 @@ impl Copier {
                 });
             }
             Ok(Ended::Postponed(why)) => (self.error, pause) = (why, FAILED),
+            Ok(Ended::Denied(error)) => {
+                self.error = format!("the source bucket denies access to an object: {error}");
+                pause = FAILED;
+            }
             Err(Failure { bucket, error }) => {
                 self.error = format!("{bucket}: {error}");
                 tracing::warn!(
@@ -490,7 +494,7 @@ pub async fn copy_one(
     {
         Ok(Ended::Stored(_)) => Ok(Ok(())),
         Ok(Ended::Bad(reason) | Ended::Postponed(reason)) => Ok(Err(reason)),
-        Err(failure) => Err(failure.error),
+        Ok(Ended::Denied(error)) | Err(Failure { error, .. }) => Err(error),
     }
 }
 

@@ -61,6 +61,8 @@ pub(super) enum Ended {
     Bad(String),
     /// Why it cannot provide it yet.
     Postponed(String),
+    /// The source bucket denies access, perhaps only to this object.
+    Denied(StoreError),
 }
 
 /// A request has failed, and the task is left for later.
@@ -183,10 +185,7 @@ impl<'a> Transfer<'a> {
                     reason = format!("cannot read it from the source bucket: {error}");
                 }
                 // The object may be intact, so the complete position must not pass it.
-                Err(error) if error.kind() == Kind::Denied => {
-                    let why = format!("the source bucket denies access to an object: {error}");
-                    return Ok(Err(Ended::Postponed(why)));
-                }
+                Err(error) if error.kind() == Kind::Denied => return Ok(Err(Ended::Denied(error))),
                 Err(error) => return Err(error),
             }
             if task.may_be_absent {
