@@ -19,6 +19,7 @@ use meta_server::raft::admin::{AdminError, Joining};
 use meta_server::store::OpenError;
 use meta_server::{Node, StartError};
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -43,6 +44,9 @@ pub struct Cluster {
     dir: TempDir,
     pub nodes: BTreeMap<u64, Node>,
     configs: BTreeMap<u64, NodeConfig>,
+    /// These are bound and never listen. The system gives their ports to no other socket, also
+    /// while a node is stopped.
+    ports: Vec<TcpSocket>,
 }
 
 impl Cluster {
@@ -58,6 +62,7 @@ impl Cluster {
             dir,
             nodes: BTreeMap::new(),
             configs: BTreeMap::new(),
+            ports: Vec::new(),
         };
         for id in 1..=size {
             let mut config = config(id, &cluster.data_dir(id));
@@ -77,9 +82,15 @@ impl Cluster {
     }
 
     async fn start(&mut self, id: u64) {
-        let node = Node::start(self.configs[&id].clone()).await.unwrap();
-        // The next start listens where the members expect it.
-        self.configs.get_mut(&id).unwrap().listen = node.local_addr();
+        let config = self.configs.get_mut(&id).unwrap();
+        if config.listen.port() == 0 {
+            let port = TcpSocket::new_v4().unwrap();
+            port.set_reuseaddr(true).unwrap();
+            port.bind(config.listen).unwrap();
+            config.listen = port.local_addr().unwrap();
+            self.ports.push(port);
+        }
+        let node = Node::start(config.clone()).await.unwrap();
         self.nodes.insert(id, node);
     }
 

@@ -233,9 +233,10 @@ async fn reads_go_on_past_members_that_are_gone_silent_or_break_off() {
     let far = Far::new("gone", 6).await;
     let folder = tempfile::tempdir().unwrap();
     let member = Member::start(&far, folder.path()).await;
-    // Its port was free a moment ago.
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let gone = gone.local_addr().unwrap().to_string();
+    // It keeps the port from other tests, and does not listen.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let gone = closed.local_addr().unwrap().to_string();
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_at = silent.local_addr().unwrap().to_string();
     let torn = TcpListener::bind("127.0.0.1:0").await.unwrap();
