@@ -113,6 +113,9 @@ impl Survivor {
         let last = log.last().ok_or(RecoveryError::Unformed(identity.node))?;
         let scratch = StateDirectory::new(data_dir).snapshot_path(SCRATCH);
         let state = beside(data_dir, &scratch, seal)?;
+        // A node applies what others have committed before its own disk has it.
+        let applied = state.applied().0;
+        let last = applied.filter(|it| it.index > last.index).unwrap_or(last);
         let read = read(&log, &state, last).await;
         let cluster = state.cluster_id().map(|it| it.0);
         let store_of = |it: v1::Volume| {
@@ -248,7 +251,7 @@ impl Survivor {
             .collect();
         let vote = Vote::new(term, identity.node);
         self.log
-            .go_on_as(&identity, &vote, &entries)
+            .go_on_as(&identity, &vote, self.last, &entries)
             .map_err(failed("write the log"))?;
         // If this is cut off, the next start does it.
         identity.write(&self.data_dir)?;

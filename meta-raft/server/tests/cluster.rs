@@ -376,6 +376,31 @@ fn copy_tree(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_survivor_whose_state_is_ahead_of_its_log_leads_after_its_recovery() {
+    let mut cluster = Cluster::new(1, |_| {}).await;
+    let volume = cluster.volume("v").await;
+    let (log, earlier) = (cluster.data_dir(1).join("log"), cluster.data_dir(0));
+    cluster.stop(1).await;
+    copy_tree(&log, &earlier);
+    cluster.start(1).await;
+    for n in 0..20 {
+        cluster.create(volume, &n.to_string()).await;
+    }
+    cluster.stop(1).await;
+    std::fs::remove_dir_all(&log).unwrap();
+    copy_tree(&earlier, &log);
+
+    let (data_dir, seal) = (cluster.data_dir(1), Default::default());
+    let survivor = meta_server::recovery::Survivor::look_sealed(&data_dir, &seal).await;
+    let address = cluster.configs[&1].listen.to_string();
+    survivor.unwrap().found(address).unwrap();
+    cluster.start(1).await;
+    cluster.create(volume, "later").await;
+    let (position, _) = cluster.nodes[&1].context().state.digest(volume).unwrap();
+    assert_ne!(position.epoch.0, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_crash_loses_no_applied_command_though_the_state_was_not_flushed() {
     let mut cluster = Cluster::new(1, |_| {}).await;
     let volume = cluster.volume("v").await;

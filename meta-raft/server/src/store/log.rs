@@ -27,7 +27,9 @@ use super::seal::Seal;
 use super::writer::{self, Job, put_entry};
 use super::{OpenError, all_closed, io_error, torn, tuning};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote, batch_bytes};
-use crate::raft::wire::{entry_from_wire, log_id_from_wire, vote_from_wire, vote_to_wire};
+use crate::raft::wire::{
+    entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
+};
 
 pub(super) const VOTE: &[u8] = b"vote";
 pub(super) const COMMITTED: &[u8] = b"committed";
@@ -546,9 +548,15 @@ impl LogStore {
         &self,
         identity: &Identity,
         vote: &Vote,
+        after: LogId,
         entries: &[Entry],
     ) -> std::io::Result<()> {
         let mut batch = WriteBatch::default();
+        // The state is ahead of the log, which must not have a gap.
+        if self.last() != Some(after) {
+            batch.put(PURGED, log_id_to_wire(after).encode_to_vec());
+            batch.delete_range(entry_key(0), entry_key(after.index + 1));
+        }
         batch.put(IDENTITY, identity.encode());
         batch.put(VOTE, vote_to_wire(vote).encode_to_vec());
         let Shared { db, seal, .. } = &*self.inner.shared;
