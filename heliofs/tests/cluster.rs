@@ -8,6 +8,7 @@ mod crash;
 mod directory_tokens;
 mod elections;
 mod failover;
+mod hung_disks;
 pub(crate) mod least_privilege;
 mod meta_stores;
 mod new_addresses;

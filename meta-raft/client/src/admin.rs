@@ -598,6 +598,26 @@ mod tests {
     use crate::{ClusterOptions, Token};
 
     #[tokio::test]
+    async fn a_silent_node_does_not_end_the_search_before_the_others_are_asked() {
+        let bind = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (silent, live) = (bind().await, bind().await);
+        let peers = [&silent, &live].map(|it| it.local_addr().unwrap().to_string());
+        let server = tonic::transport::Server::builder()
+            .add_routes(Routes::default())
+            .serve_with_incoming(TcpListenerStream::new(live));
+        tokio::spawn(server);
+        let options = ClusterOptions {
+            unreachable_after: std::time::Duration::ZERO,
+            ..ClusterOptions::default()
+        };
+        let token = Token::new("0123456789abcdef").unwrap();
+        let cluster = Cluster::new(peers.to_vec(), token, options);
+        cluster.learn_leader(Some(peers[0].clone()));
+        let error = cluster.status().await.unwrap_err();
+        assert!(matches!(error, ClusterError::Invalid(_)), "{error}");
+    }
+
+    #[tokio::test]
     async fn nodes_of_an_earlier_release_are_named_as_the_reason() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peers = vec![listener.local_addr().unwrap().to_string()];

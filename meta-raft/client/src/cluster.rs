@@ -463,8 +463,12 @@ impl Cluster {
                             }
                         }
                     }
-                    search.check()?;
+                    // One silent peer does not make the cluster unreachable.
+                    if search.begun.elapsed() >= self.inner.options.deadline {
+                        search.check()?;
+                    }
                 }
+                search.check()?;
                 let earliest = Instant::now() + search.pace();
                 if let Some((peer, named)) = witness {
                     crate::elections::await_election(self, peer, named).await;

@@ -269,7 +269,9 @@ impl Node {
         let publish = publish_metrics(raft.clone(), sender, members_sender, cancel.clone());
         // A follower's metrics change with every append, which must not wake another thread.
         commits.spawn_boxed(tasks.track_future(publish));
-        tasks.spawn_boxed(crate::raft::stall::run(raft.clone(), cancel.clone()));
+        // A hanging disk can block all workers of the other runtime.
+        let stall = crate::raft::stall::run(raft.clone(), cancel.clone());
+        commits.spawn_boxed(tasks.track_future(stall));
         tasks.spawn_boxed(crate::raft::addresses::run(
             identity.node,
             members.clone(),

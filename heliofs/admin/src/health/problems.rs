@@ -274,7 +274,7 @@ fn node(list: &mut List, region: &Region, node: &Node) {
         problem
             .detail("It lacks committed log entries, so it cannot stand in for another node.")
             .run("Watch it catch up", format!("raft status {meta}"));
-        remove(problem, "If it does not, replace it");
+        remove(problem, "If it does not, check its disk, or replace it");
     } else if node.role == "learner" {
         let (id, address) = (node.id.unwrap_or_default(), text::quote(&node.address));
         list.add(Level::Warning, "node", format!("{who} does not vote"))

@@ -1,4 +1,4 @@
-//! Hands the leadership over when the leader stops applying what it has committed.
+//! Hands the leadership over when the leader stops storing or applying what it has committed.
 //!
 //! A write that waits for a hanging disk does not hold up the heartbeats. The followers would never
 //! stand for election, although no client gets a response.
@@ -16,7 +16,7 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The applied index that has not moved, and since when.
+/// The stored and applied index that has not moved, and since when.
 #[derive(Default)]
 struct Stall(Option<(u64, Instant)>);
 
@@ -39,22 +39,27 @@ pub(crate) async fn run(raft: Raft, cancel: CancellationToken) {
             let metrics = raft.metrics().borrow_watched().clone();
             let [applied, committed] = [metrics.last_applied, metrics.local_committed]
                 .map(|it| it.map_or(0, |it| it.index));
-            let is_overdue = stall.is_overdue(applied, committed, Instant::now());
+            let matched = |id: &u64| metrics.replication.as_ref()?.get(id).copied()?;
+            // The followers alone can commit an entry, and the leader applies it from memory.
+            let done = matched(&metrics.id).map_or(applied, |stored| stored.index.min(applied));
+            let is_overdue = stall.is_overdue(done, committed, Instant::now());
             if !is_overdue || metrics.state != ServerState::Leader {
                 continue;
             }
-            let matched = |id: &u64| metrics.replication.as_ref()?.get(id).copied()?;
             let others = metrics.membership_config.voter_ids();
             let successor = others.filter(|id| *id != metrics.id).max_by_key(matched);
-            tracing::error!(
-                ?successor,
-                "this leader has stopped applying the log; check its disk"
-            );
             if let Some(successor) = successor
                 && let Err(error) = raft.trigger().transfer_leader(successor).await
             {
                 tracing::debug!(%error, "Raft has stopped");
             }
+            // The log file may be on that disk too, and must not block the commit thread.
+            tokio::task::spawn_blocking(move || {
+                tracing::error!(
+                    ?successor,
+                    "this leader has stopped storing or applying the log; check its disk"
+                );
+            });
         }
     };
     cancel.run_until_cancelled(looks).await;
