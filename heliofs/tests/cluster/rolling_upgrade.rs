@@ -299,3 +299,12 @@ fn a_volume_gets_a_fence_store_only_where_every_node_knows_them() {
     give(&cluster).success();
     assert_eq!(cluster.volume("mixed")["fence_store"], fence.as_str());
 }
+
+#[test]
+fn a_volume_that_is_created_while_a_node_is_down_has_the_version_of_the_others() {
+    let mut cluster = Cluster::start();
+    cluster.format_file("first", &[]);
+    cluster.kill_node(cluster.follower());
+    cluster.format_file("second", &[]);
+    assert_eq!(cluster.volume("second")["core_level"], CORE_LEVEL_MAX);
+}

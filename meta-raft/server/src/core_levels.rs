@@ -93,6 +93,10 @@ impl CoreLevels {
         level
     }
 
+    pub(crate) fn raises(&self) -> bool {
+        self.raises
+    }
+
     fn forget(&self) {
         self.nodes.store(0, Ordering::Relaxed);
         self.mirrors.lock().clear();

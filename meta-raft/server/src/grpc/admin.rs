@@ -342,9 +342,10 @@ impl Admin for AdminService {
             storage.uuid = format!("{:032x}", rand::random::<u128>());
         }
         let known = self.ctx.core_levels.ask_nodes(&self.raft).await;
-        storage::settle_writing(storage, None, level.max(known))?;
+        let usable = self.version_for_new_volume(known)?;
+        storage::settle_writing(storage, None, level.max(usable))?;
         if let Some(settings) = &mut create.settings {
-            settings.core_level = settings.core_level.max(known);
+            settings.core_level = settings.core_level.max(usable);
         }
         self.separate_volume_ids(&create.name, known > 0).await?;
         let name = create.name.clone();

@@ -74,6 +74,17 @@ impl AdminService {
         let settings = self.describe(volume.clone())?.settings;
         Ok(settings.unwrap_or_default().core_level)
     }
+
+    /// `known` is what all nodes have reported, or 0. A node that does not respond must still
+    /// support the volumes that it has.
+    pub(super) fn version_for_new_volume(&self, known: u32) -> Result<u32, Status> {
+        if known > 0 || !self.ctx.core_levels.raises() {
+            return Ok(known);
+        }
+        let volumes = self.ctx.state.volumes().into_iter();
+        let mut written = volumes.filter(|it| it.mirror.is_none());
+        written.try_fold(0, |most, it| Ok(most.max(self.feature_version(&it)?)))
+    }
 }
 
 #[cfg(test)]
