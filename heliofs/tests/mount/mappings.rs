@@ -35,6 +35,7 @@ fn on_two_hosts(script: &str) {
     let mut python = Command::new("python3");
     python.args(["-c", &format!("{PRELUDE}{script}")]);
     python.arg(&here.path).arg(&there.path);
+    python.env("HELIOFS", crate::support::cluster::HELIOFS);
     assert!(python.status().unwrap().success());
 }
 
@@ -110,8 +111,36 @@ os.makedirs('tree/deep')
 unmapped('tree/deep/c')
 os.rename(f'{there}/tree', f'{there}/moved')
 assert is_committed('moved/deep/c')
+os.setxattr(unmapped('program'), 'security.capability', bytes([1, 0, 0, 2, 1]) + bytes(15))
+assert is_committed('program') and os.getxattr(f'{there}/program', 'security.capability')
 os.truncate(unmapped('cut'), 1)
 assert open(f'{there}/cut', 'rb').read() == b'x'
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
+fn another_host_cannot_publish_data_that_does_not_fit_but_can_replace_it() {
+    on_two_hosts(
+        "
+import errno, subprocess
+os.mkdir('team')
+subprocess.run([os.environ['HELIOFS'], 'quota', 'set', 'team', '--capacity', '128K'], check=True)
+with open('team/final', 'w') as final:
+    final.write('good')
+unmap(write_mapped('team/next'))
+for publish, name in (os.rename, 'final'), (os.link, 'linked'):
+    try:
+        publish(f'{there}/team/next', f'{there}/team/{name}')
+        sys.exit(f'{publish} has succeeded')
+    except OSError as error:
+        assert error.errno == errno.EDQUOT, error
+assert open(f'{there}/team/final').read() == 'good'
+with open(f'{there}/team/next', 'w') as again:
+    again.write('small')
+assert open(f'{there}/team/next').read() == 'small'
+assert open('team/next').read() == 'small'
 ",
     );
 }

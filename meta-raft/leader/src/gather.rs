@@ -69,7 +69,7 @@ pub async fn store_for_copy(
     } else {
         let search = async {
             let mut sessions = volume.holders_below(top).await?;
-            sessions.extend(volume.writers_below(top).await?);
+            sessions.extend(volume.writers_below(top).await?.iter().map(|it| it.session));
             Ok::<_, Corruption>(sessions)
         };
         let search = tokio::time::timeout_at(until.into(), search);

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use heliofs_proto::v1::FsError;
+use heliofs_proto::v1::{FlushScope, FsError};
 
 #[derive(Default)]
 struct Writer {
-    /// Why its last flush for an open has failed.
-    rejection: Option<FsError>,
+    /// Why its last flush of each scope has failed.
+    rejections: BTreeMap<FlushScope, FsError>,
     /// Its changes of the size or the modification time that wait for the other writers.
     blocked: u32,
 }
@@ -77,16 +77,29 @@ impl Writers {
         self.except(session, ino).map(|(writer, _)| writer)
     }
 
-    /// Records the outcome of a writer's flush for an open.
-    pub(crate) fn flushed(&mut self, session: u64, ino: u64, error: FsError) {
+    /// Records the outcome of a writer's flush.
+    pub(crate) fn flushed(
+        &mut self,
+        session: u64,
+        (ino, scope): (u64, FlushScope),
+        error: FsError,
+    ) {
         if let Some(writer) = self.by_file.get_mut(&(ino, session)) {
-            writer.rejection = (error != FsError::None).then_some(error);
+            match error {
+                FsError::None => writer.rejections.remove(&scope),
+                error => writer.rejections.insert(scope, error),
+            };
         }
     }
 
     /// Why a writer other than `session` cannot commit its data, if one has said so.
-    pub(crate) fn rejection(&self, session: u64, ino: u64) -> Option<FsError> {
-        self.except(session, ino).find_map(|(_, it)| it.rejection)
+    pub(crate) fn rejection(
+        &self,
+        session: u64,
+        (ino, scope): (u64, FlushScope),
+    ) -> Option<FsError> {
+        let mut writers = self.except(session, ino);
+        writers.find_map(|(_, it)| it.rejections.get(&scope).copied())
     }
 
     /// Whether a session other than `session` writes any file.

@@ -15,3 +15,4 @@ mod raw;
 mod sessions;
 mod stores;
 mod tokens;
+mod writers;

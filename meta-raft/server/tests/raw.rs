@@ -260,6 +260,9 @@ pub struct Raw {
     pub invalidations: Vec<v1::Invalidation>,
     /// What its requests say about the session's lease.
     pub within_lease: bool,
+    /// The postponed request that the next one repeats.
+    pub repeats: Option<u64>,
+    flush_requests: Vec<v1::FlushRequest>,
     pongs: Vec<u64>,
     recalls: Vec<v1::WriteLease>,
     ended: bool,
@@ -284,6 +287,8 @@ impl Raw {
             arrived: HashMap::new(),
             invalidations: Vec::new(),
             within_lease: false,
+            repeats: None,
+            flush_requests: Vec::new(),
             pongs: Vec::new(),
             recalls: Vec::new(),
             ended: false,
@@ -321,6 +326,7 @@ impl Raw {
             );
         }
         self.recalls.extend(frame.recalls);
+        self.flush_requests.extend(frame.flush_requests);
         if frame.pong != 0 {
             self.pongs.push(frame.pong);
         }
@@ -328,7 +334,9 @@ impl Raw {
     }
 
     pub async fn send_request(&mut self, request: v1::Request) {
+        let repeats = self.repeats.take().map(|former| (request.id, former));
         let frame = v1::ClientFrame {
+            repeats: repeats.into_iter().collect(),
             requests: vec![request],
             within_lease: self.within_lease,
             ..Default::default()
@@ -447,6 +455,20 @@ impl Raw {
         while !self.recalls.iter().any(|lease| lease.ino == ino) {
             self.take().await;
         }
+    }
+
+    /// Waits until the session is asked to flush `ino`.
+    pub async fn flush_request(&mut self, ino: u64) -> v1::FlushRequest {
+        let request = async {
+            loop {
+                match self.flush_requests.iter().find(|it| it.ino == ino) {
+                    Some(request) => return *request,
+                    None => self.take().await,
+                }
+            }
+        };
+        let request = tokio::time::timeout(PATIENCE, request).await;
+        request.expect("no flush is requested")
     }
 
     /// Says bye and waits for the end of the stream.

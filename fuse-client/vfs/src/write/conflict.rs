@@ -129,7 +129,9 @@ fn loss_of(state: &FileState, why: Overtaken, cause: Option<Cause>) -> Loss {
         return Loss::new(Cause::Removed, errno, &[Flag::Use]);
     };
     let mut loss = Loss::new(cause, errno, &[Flag::List]);
-    if matches!(why, Overtaken::Unlocked | Overtaken::ChangedBeforeSync)
+    // Nothing has acknowledged this data, and another host has replaced it after its writer gave up.
+    let is_redone = why == Overtaken::Changed && state.data.is_rejected() && state.handles == 0;
+    if (is_redone || matches!(why, Overtaken::Unlocked | Overtaken::ChangedBeforeSync))
         && !state.data.closes().is_held_back()
     {
         // The writer learns of it from every call, but it may have only an unchecked `close` left.

@@ -114,16 +114,21 @@ impl Trees {
         view: &impl View,
         ino: u64,
     ) -> Result<Option<v1::Attr>, Corruption> {
-        let volume = self.volume;
-        let attr_of = |ino| found(query::get_attr(view, volume, Ino(ino)));
-        let Some(attr) = attr_of(ino)?.filter(|attr| attr.nlink > 0) else {
+        let attr = found(query::get_attr(view, self.volume, Ino(ino)))?;
+        let Some(attr) = attr.filter(|attr| attr.nlink > 0) else {
             return Ok(None);
         };
         let has_links = attr.kind() != FileKind::Directory && attr.nlink > 1;
         if has_links || self.is_inside.get(&ino) == Some(&true) {
             return Ok(Some(attr));
         }
-        let (mut at, mut path) = (attr.parent, HashSet::new());
+        let is_outside =
+            !self.has_directory(view, attr.parent)? && self.is_in_parent(view, &attr)?;
+        Ok((!is_outside).then_some(attr))
+    }
+
+    fn has_directory(&mut self, view: &impl View, directory: u64) -> Result<bool, Corruption> {
+        let (mut at, mut path) = (directory, HashSet::new());
         let is_inside = loop {
             if let Some(known) = self.is_inside.get(&at) {
                 break *known;
@@ -131,15 +136,14 @@ impl Trees {
             if at == Ino::ROOT.0 || !path.insert(at) {
                 break false;
             }
-            match attr_of(at)? {
+            match found(query::get_attr(view, self.volume, Ino(at)))? {
                 Some(directory) => at = directory.parent,
                 None => break true,
             }
         };
         self.is_inside
             .extend(path.into_iter().map(|it| (it, is_inside)));
-        let is_outside = !is_inside && self.is_in_parent(view, &attr)?;
-        Ok((!is_outside).then_some(attr))
+        Ok(is_inside)
     }
 
     /// Whether the recorded parent certainly contains the inode. A file that had several names
@@ -185,6 +189,14 @@ pub(crate) struct Delegation {
     pub stands: bool,
 }
 
+/// A file, and a session that may write it.
+pub(crate) struct Written {
+    pub ino: u64,
+    pub session: u64,
+    /// The directory that the file records is in the tree. Otherwise only another name may be.
+    pub has_parent_inside: bool,
+}
+
 impl VolumeSessions {
     /// The indexed sessions that may have an unrevoked delegation in the tree at `top`, and perhaps
     /// others. A small tree is walked, so that delegations elsewhere cost nothing.
@@ -207,29 +219,21 @@ impl VolumeSessions {
         Ok(held.iter().map(|it| it.session).collect())
     }
 
-    /// The sessions that may write a file in the tree at `top`, and perhaps others.
-    pub(crate) async fn writers_below(&self, top: u64) -> Result<HashSet<u64>, Corruption> {
+    /// The files in the tree at `top` that a session may write, and perhaps others.
+    pub(crate) async fn writers_below(&self, top: u64) -> Result<Vec<Written>, Corruption> {
         let written: Vec<(u64, u64)> = self.soft().writers.all().collect();
-        let (mut trees, mut writers) = (Trees::new(self.id, &[top]), HashSet::new());
-        for (ino, session) in written {
-            if !writers.contains(&session) {
-                let found = self.records.snapshot_view(|view| trees.find(view, ino))?;
-                writers.extend(found.map(|_| session));
-                tokio::task::yield_now().await;
-            }
-        }
-        Ok(writers)
-    }
-
-    /// The files in the tree at `top` that a session other than `by` may write, and perhaps others.
-    pub(crate) async fn written_below(&self, top: u64, by: u64) -> Result<Vec<u64>, Corruption> {
-        let mut written: Vec<(u64, u64)> = self.soft().writers.all().collect();
-        written.retain(|(_, session)| *session != by);
-        written.dedup_by_key(|(ino, _)| *ino);
         let (mut trees, mut below) = (Trees::new(self.id, &[top]), Vec::new());
-        for (ino, _) in written {
-            let found = self.records.snapshot_view(|view| trees.find(view, ino))?;
-            below.extend(found.map(|_| ino));
+        for (ino, session) in written {
+            self.records.snapshot_view(|view| {
+                if let Some(attr) = trees.find(view, ino)? {
+                    below.push(Written {
+                        ino,
+                        session,
+                        has_parent_inside: trees.has_directory(view, attr.parent)?,
+                    });
+                }
+                Ok::<_, Corruption>(())
+            })?;
             tokio::task::yield_now().await;
         }
         Ok(below)

@@ -197,8 +197,8 @@ impl SessionStream {
             if !recalled.is_empty() {
                 continue;
             }
-            if let Some(file) = self.flush_before(id, &command).await? {
-                return self.postpone(&command, vec![file]).await;
+            if let Some(reply) = self.flush_before(id, &command).await? {
+                return self.withhold(&command, reply).await;
             }
             let proposed = match asks_again {
                 true => std::mem::take(&mut command),
@@ -233,15 +233,20 @@ impl SessionStream {
         command: &v1::Command,
         held: Vec<v1::Grant>,
     ) -> Result<v1::Reply, Failed> {
-        // The session will use a new sequence, so this one must never take effect. An attempt from
-        // an earlier stream has been applied once an empty command has.
-        let empty = Op::Yielded(v1::Yield::default());
-        self.leader.node.propose(self.volume.id, empty).await?;
         let waiting = v1::Reply {
             held,
             ..Default::default()
         };
-        Ok(self.answered_before(command).unwrap_or(waiting))
+        self.withhold(command, waiting).await
+    }
+
+    /// Responds with `reply` instead of proposing `command`, unless that has taken effect already.
+    async fn withhold(&self, command: &v1::Command, reply: v1::Reply) -> Result<v1::Reply, Failed> {
+        // The session will use a new sequence, so this one must never take effect. An attempt from
+        // an earlier stream has been applied once an empty command has.
+        let empty = Op::Yielded(v1::Yield::default());
+        self.leader.node.propose(self.volume.id, empty).await?;
+        Ok(self.answered_before(command).unwrap_or(reply))
     }
 
     /// The reply to a command that took effect before the volume was handed over, or before an earlier leader died, and is sent again

@@ -8,6 +8,7 @@ use heliofs_proto::v1::{
 use meta_core::Corruption;
 
 use super::SessionStream;
+use super::postponed::{Flushes, Moved};
 use super::round::Read;
 use super::subtree::RECALL_WAIT;
 use crate::Failed;
@@ -15,6 +16,7 @@ use crate::delegations::recalls::{Returned, at_once};
 use crate::reads::{Answer, refusal};
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+const CAPABILITY: &[u8] = b"security.capability";
 
 impl SessionStream {
     pub(super) fn begin_writing(&self, ino: u64) {
@@ -39,7 +41,7 @@ impl SessionStream {
         };
         let mut soft = self.volume.soft();
         if std::mem::replace(&mut read.has_awaited_writers, true) {
-            if let Some(error) = soft.writers.rejection(self.session, ino) {
+            if let Some(error) = soft.writers.rejection(self.session, (ino, FlushScope::All)) {
                 answer.response = v1::Response {
                     position: answer.response.position,
                     ..refusal(error)
@@ -56,15 +58,35 @@ impl SessionStream {
     }
 
     /// Waits until the other writers have committed what `command` would publish, or what would undo
-    /// it later. Returns a file if it has stopped waiting, which it does only if the session asks
-    /// again.
+    /// it later. Returns a reply if the command must not be proposed. That is so if it would publish
+    /// data that cannot be committed, or if the session should ask again.
     pub(super) async fn flush_before(
         &self,
         id: u64,
         command: &v1::Command,
-    ) -> Result<Option<Grant>, Failed> {
+    ) -> Result<Option<v1::Reply>, Failed> {
+        let mut moved = self.moved_beside_writers(command)?;
+        loop {
+            if let Some(reply) = self.flush_files(id, command, &moved).await? {
+                return Ok(Some(reply));
+            }
+            // A name can get another file during the wait.
+            let flushed = std::mem::replace(&mut moved, self.moved_beside_writers(command)?);
+            if moved == flushed {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// One wait of [`Self::flush_before`].
+    async fn flush_files(
+        &self,
+        id: u64,
+        command: &v1::Command,
+        moved: &[Moved],
+    ) -> Result<Option<v1::Reply>, Failed> {
         let (files, scope) = match &command.op {
-            Some(Op::Rename(rename)) => (self.written_below(rename).await?, FlushScope::Finished),
+            Some(Op::Rename(_)) => (self.written_below(moved).await?, FlushScope::Finished),
             op => match op.as_ref().and_then(endangered) {
                 Some((ino, scope)) => (vec![ino], scope),
                 None => return Ok(None),
@@ -82,8 +104,10 @@ impl SessionStream {
         let mut waits = {
             let mut soft = self.volume.soft();
             let ask = |ino: &u64| soft.ask_writers(session, (*ino, scope), now);
-            let earlier = self.postponed.take(id);
-            let waits = earlier.unwrap_or_else(|| files.iter().flat_map(ask).collect());
+            let waits = match self.postponed.take(id) {
+                Some(earlier) if earlier.moved == moved => earlier.waits,
+                _ => files.iter().flat_map(ask).collect(),
+            };
             if waits.is_empty() {
                 return Ok(None);
             }
@@ -99,11 +123,12 @@ impl SessionStream {
         };
         let outcome = tokio::select! {
             biased;
-            () = flushed => Ok(None),
+            () = flushed => Ok(self.reject_incomplete(command, &files)),
             () = self.outbox.closed() => Err(Failed::MOVED),
             () = tokio::time::sleep(RECALL_WAIT), if self.asks_again => {
-                self.postponed.keep(id, waits);
-                Ok(Some(Grant { ino, ..Grant::default() }))
+                self.postponed.keep(id, Flushes { moved: moved.to_vec(), waits });
+                let held = vec![Grant { ino, ..Grant::default() }];
+                Ok(Some(v1::Reply { held, ..v1::Reply::default() }))
             }
         };
         let mut soft = self.volume.soft();
@@ -111,21 +136,53 @@ impl SessionStream {
         outcome
     }
 
-    /// The files that `rename` publishes and that other sessions may write.
-    async fn written_below(&self, rename: &v1::Rename) -> Result<Vec<u64>, Corruption> {
+    /// The reply to a command that would publish one of `files`, if a writer could not flush it.
+    fn reject_incomplete(&self, command: &v1::Command, files: &[u64]) -> Option<v1::Reply> {
+        if !matches!(command.op, Some(Op::Rename(_) | Op::Link(_))) {
+            return None;
+        }
+        let soft = self.volume.soft();
+        let rejection = |ino: &u64| {
+            soft.writers
+                .rejection(self.session, (*ino, FlushScope::Finished))
+        };
+        Some(v1::Reply {
+            error: files.iter().find_map(rejection)?.into(),
+            ..v1::Reply::default()
+        })
+    }
+
+    /// What `command` renames, if another session writes any file.
+    fn moved_beside_writers(&self, command: &v1::Command) -> Result<Vec<Moved>, Corruption> {
+        let Some(Op::Rename(rename)) = &command.op else {
+            return Ok(Vec::new());
+        };
         if !self.volume.soft().writers.has_others(self.session) {
             return Ok(Vec::new());
         }
         let records = self.leader.records();
+        let moved = records.snapshot_view(|view| self.moved(view, rename))?;
+        let describe = |it: &v1::Attr| Moved {
+            ino: it.ino,
+            is_directory: it.kind() == FileKind::Directory,
+        };
+        Ok(moved.iter().map(describe).collect())
+    }
+
+    /// The files that a rename publishes and that other sessions may write.
+    async fn written_below(&self, moved: &[Moved]) -> Result<Vec<u64>, Corruption> {
         let mut files = Vec::new();
-        for moved in records.snapshot_view(|view| self.moved(view, rename))? {
-            if moved.kind() == FileKind::Directory {
-                let below = self.volume.written_below(moved.ino, self.session).await?;
-                files.extend(below);
+        for moved in moved {
+            if moved.is_directory {
+                let below = self.volume.writers_below(moved.ino).await?.into_iter();
+                // One file with hard links would otherwise delay or fail every rename of a directory.
+                let others = below.filter(|it| it.session != self.session && it.has_parent_inside);
+                files.extend(others.map(|it| it.ino));
             } else {
                 files.push(moved.ino);
             }
         }
+        files.dedup();
         Ok(files)
     }
 }
@@ -163,6 +220,7 @@ fn endangered(op: &Op) -> Option<(u64, FlushScope)> {
         }
         Op::Link(op) => Some((op.ino, FlushScope::Finished)),
         Op::SetXattr(op) if op.name == ACCESS_ACL => Some((op.ino, FlushScope::Attributes)),
+        Op::SetXattr(op) if op.name == CAPABILITY => Some((op.ino, FlushScope::Finished)),
         _ => None,
     }
 }

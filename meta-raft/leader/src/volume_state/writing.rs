@@ -79,8 +79,9 @@ impl VolumeState {
     pub(crate) fn file_flushed(&mut self, session: u64, flushed: v1::Flushed) {
         let asked = flushed.request.unwrap_or_default();
         let request = Request::FlushFile(asked.ino, asked.number, asked.scope());
-        if self.grants.debts.requests.end(session, request) && asked.scope() == FlushScope::All {
-            self.writers.flushed(session, asked.ino, flushed.error());
+        if self.grants.debts.requests.end(session, request) {
+            self.writers
+                .flushed(session, (asked.ino, asked.scope()), flushed.error());
         }
     }
 }
