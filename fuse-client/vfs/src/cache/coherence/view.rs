@@ -85,6 +85,8 @@ pub(crate) struct View {
     pub(crate) is_in_use: bool,
     /// The handles whose O_TRUNC the kernel may still apply over the writes of other handles.
     truncating: Vec<u64>,
+    /// Those whose O_TRUNC it may still apply, but beside which no writer has been open yet.
+    truncating_alone: Vec<u64>,
     pub(crate) refills: Refills,
 }
 
@@ -109,6 +111,7 @@ impl Default for View {
             is_locked: false,
             is_in_use: false,
             truncating: Vec::new(),
+            truncating_alone: Vec::new(),
             refills: Refills::default(),
         }
     }
@@ -190,14 +193,24 @@ impl View {
         self.changed_locally();
         self.refills.forget_reads();
         (self.least, self.most) = (0, 0);
-        if !self.writers.is_empty() {
-            self.truncating.push(handle);
+        self.truncating_alone.push(handle);
+        self.note_overlaps();
+    }
+
+    /// Either the truncating open or the writer's can come first.
+    fn note_overlaps(&mut self) {
+        let has_other_writer = |handle: &mut u64| self.writers.keys().any(|it| it != handle);
+        let before = self.truncating.len();
+        let overlapped = self.truncating_alone.extract_if(.., has_other_writer);
+        self.truncating.extend(overlapped);
+        if self.truncating.len() > before {
             self.doubt();
         }
     }
 
     /// A request through `handle` proves that its open has returned.
     pub(crate) fn used(&mut self, handle: u64) {
+        self.truncating_alone.retain(|it| *it != handle);
         if self.truncating.extract_if(.., |it| *it == handle).count() > 0 {
             self.least = 0;
             self.doubt();
@@ -305,6 +318,7 @@ impl View {
 
     pub(crate) fn add_writer(&mut self, handle: u64, writer: Writer) {
         self.writers.insert(handle, writer);
+        self.note_overlaps();
     }
 
     /// Whether a handle can write at least like `writer`.

@@ -100,3 +100,21 @@ fn only_a_notification_during_a_refresh_outranks_its_size() {
     view.confirm(&sized(150), since);
     assert!(!view.equals(&sized(150)));
 }
+
+#[test]
+fn no_size_is_ruled_out_beside_a_truncating_open_that_may_not_have_returned() {
+    let mut view = View::of(&sized(100));
+    view.emptied(1);
+    view.add_writer(1, Writer::Cached);
+    assert!(view.equals(&sized(0)) && view.rules_out(100));
+    view.add_writer(2, Writer::Cached);
+    assert!(!view.rules_out(100));
+    view.extended(5);
+    assert!(!view.rules_out(0));
+
+    let mut view = View::of(&sized(100));
+    view.emptied(1);
+    view.used(1);
+    view.add_writer(2, Writer::Cached);
+    assert!(view.equals(&sized(0)));
+}
