@@ -85,6 +85,31 @@ fn a_lost_write_lock_stops_every_writer_of_its_user_and_later_opens_continue() {
     assert_eq!(found, b"committed again");
 }
 
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_standby_opens_the_file_that_a_fenced_primary_has_mapped() {
+    let cluster = without_expiry(1);
+    let mount = Mount::of(&cluster, "vol", LAZY);
+    fs::write(mount.join("db"), "old").unwrap();
+    let script = "
+import fcntl, mmap, os, sys
+file = os.open(sys.argv[1], os.O_RDWR)
+fcntl.lockf(file, fcntl.LOCK_EX)
+mapped = mmap.mmap(file, 0)
+mapped[:] = b'new'
+os.write(1, b'.')
+sys.stdin.read()
+";
+    let mut primary = Command::new("python3");
+    primary.args(["-c", script]).arg(mount.join("db"));
+    let primary = primary.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let mut primary = primary.unwrap();
+    primary.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    lose_session(&cluster, &mount);
+    assert_eq!(fs::read(cluster.mount("vol").join("db")).unwrap(), b"old");
+    primary.wait().unwrap();
+}
+
 /// PostgreSQL takes no lock, and each connection has a process that opens the tables itself.
 #[test]
 #[ignore = "needs root and FUSE"]

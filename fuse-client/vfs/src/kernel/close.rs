@@ -9,6 +9,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
 use super::Kernel;
+use super::file_lease::Leases;
 use crate::cancel;
 use crate::errno::FsResult;
 use crate::file::buffer::fence::Fence;
@@ -78,16 +79,21 @@ impl Kernel {
             let ino = file.inode.ino;
             file.is_stopped_by(&fence) && ino != locked.inode.ino && !self.cx.holds_write_lease(ino)
         });
-        join_all(protected.map(|file| self.flush_protected(file, process))).await;
+        let leases = Arc::new(Leases::default());
+        join_all(protected.map(|file| self.flush_protected(file, process, leases.clone()))).await;
     }
 
-    async fn flush_protected(&self, file: Arc<FileHandle>, process: u32) {
+    async fn flush_protected(&self, file: Arc<FileHandle>, process: u32, leases: Arc<Leases>) {
         let (inode, used_by) = (&file.inode, *file.used_by.lock());
         let owner = used_by.thread().and_then(process_of);
         // Any process may have inherited the descriptor and mapped the file. A probe would break
         // the file's lease, which can be seen only in a process that has it open.
         let mut flushed = match owner {
-            Some(owner) => self.write_back_for(&file, owner).await,
+            Some(owner) => {
+                let (ino, is_alone) = (inode.ino, inode.state().handles == 1);
+                let is_leased = move || is_alone && leases.is_held(owner, ino);
+                self.write_back_unless(ino, is_leased).await
+            }
             None => self.collect_pages(inode.ino).await,
         };
         let has_other_writer = matches!(used_by, UsedBy::Writer(_))

@@ -121,6 +121,12 @@ impl Kernel {
         }
     }
 
+    /// Whether a handle that has not been stopped can write to the file.
+    pub(crate) fn has_working_writer(&self, ino: u64) -> bool {
+        let mut files = self.files.all().into_iter();
+        files.any(|it| it.is_writable && it.inode.ino == ino && it.lost_lock().is_none())
+    }
+
     pub(crate) fn file(&self, handle: u64) -> FsResult<Arc<FileHandle>> {
         let file = self.files.get(handle)?;
         file.lost_lock().map_or(Ok(file), Err)

@@ -48,7 +48,7 @@ impl Kernel {
     }
 
     /// The same. The file is not opened if it `is_leased`, which may block.
-    async fn write_back_unless(
+    pub(super) async fn write_back_unless(
         &self,
         ino: u64,
         is_leased: impl FnOnce() -> bool + Send + 'static,

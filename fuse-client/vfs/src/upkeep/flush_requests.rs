@@ -94,7 +94,8 @@ impl Upkeep {
             Err(_) => flush.await,
         };
         match (flushed, collected) {
-            (FsError::None, Err(error)) => {
+            // The pages of fenced programs are rejected on purpose.
+            (FsError::None, Err(error)) if self.kernel.has_working_writer(ino) => {
                 self.cx.log_of(ino, move |path| {
                     tracing::warn!(path, %error, "cannot write mapped pages back, so another client's open fails");
                 });
