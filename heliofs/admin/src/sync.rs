@@ -11,6 +11,7 @@ mod copy;
 mod detours;
 mod files;
 mod filter;
+mod links;
 mod marker;
 mod overlap;
 mod place;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use blockstore::object::{From, PlainObject, RateLimit};
 use futures::stream::{FuturesUnordered, StreamExt};
+use heliofs_sdk::internal::While;
 use heliofs_sdk::{Error, Result};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -282,6 +284,13 @@ impl Job {
         ends.check_addresses(&options, &filters).await?;
         if !single {
             check_source(&source, &destination, &options).await?;
+            if let (Some(from), Some(to)) = (source.tree(), destination.tree()) {
+                let root = from.stat("").await;
+                to.spare(
+                    root.while_(format_args!("read {}", source.shown()))?
+                        .identity(),
+                );
+            }
         }
         // A local directory above a single file is made when the file is.
         if !options.dry_run && (destination.is_bucket() || !single) {
@@ -292,7 +301,11 @@ impl Job {
             (cautions, Some(single_plan(&source, &destination).await?))
         } else {
             let checked = ends.check_trees(&options, &filters, Unreadable::Fail);
-            (checked.await?, None)
+            let cautions = checked.await?;
+            if !options.dry_run && (options.rules.delete_src || options.rules.delete_dst) {
+                source.find_links(&filters).await?;
+            }
+            (cautions, None)
         };
         Ok(Self {
             options,
@@ -750,6 +763,81 @@ mod tests {
         assert_eq!([read("to/v1/f"), read("to/latest")], ["one", "same"]);
     }
 
+    fn read(root: &tempfile::TempDir, name: &str) -> String {
+        fs::read_to_string(root.path().join(name)).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_newer_file_is_kept_behind_a_link_and_although_it_is_checked() {
+        let rules = |update: bool, check_all| Rules {
+            update,
+            check_all,
+            ignore_existing: !update,
+            ..Rules::default()
+        };
+        for rules in [rules(false, false), rules(true, false), rules(true, true)] {
+            let root = tempfile::tempdir().unwrap();
+            let names = ["plain", "linked", "data/below"];
+            fs::create_dir_all(root.path().join("from/data")).unwrap();
+            for name in names {
+                let path = root.path().join("from").join(name);
+                fs::write(&path, "older").unwrap();
+                let file = fs::File::open(path).unwrap();
+                file.set_modified(std::time::UNIX_EPOCH).unwrap();
+            }
+            let entries = [
+                ("to/plain", "newer"),
+                ("disk/below", "newer"),
+                ("to/linked", "-> plain"),
+                ("to/data", "-> ../disk"),
+            ];
+            assert_eq!(sync(root.path(), &entries, rules.clone()).await, 0);
+            for name in names {
+                assert_eq!(read(&root, &format!("to/{name}")), "newer", "{rules:?}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_link_in_the_destination_leads_no_write_into_the_source() {
+        let root = tempfile::tempdir().unwrap();
+        let entries = [
+            ("from/v1/f", "one"),
+            ("from/current/f", "another"),
+            ("from/current/new/f", "new"),
+            ("to/current", "-> ../from/v1"),
+        ];
+        assert_eq!(sync(root.path(), &entries, Rules::default()).await, 2);
+        assert_eq!(read(&root, "from/v1/f"), "one");
+        assert!(!root.path().join("from/v1/new").exists());
+    }
+
+    #[tokio::test]
+    async fn no_deletion_takes_the_target_of_a_link_in_the_source() {
+        let root = tempfile::tempdir().unwrap();
+        let mut rules = Rules {
+            delete_dst: true,
+            ..Rules::default()
+        };
+        let entries = [("to/a/blob", "only"), ("from/z/link", "-> ../../to/a/blob")];
+        assert_eq!(sync(root.path(), &entries, rules.clone()).await, 1);
+        assert_eq!(
+            [read(&root, "from/z/link"), read(&root, "to/z/link")],
+            ["only"; 2]
+        );
+
+        let root = tempfile::tempdir().unwrap();
+        (rules.delete_dst, rules.delete_src) = (false, true);
+        let entries = [("from/a", "data"), ("from/z/latest", "-> ../a")];
+        sync(root.path(), &entries, rules.clone()).await;
+        assert_eq!(
+            [read(&root, "to/a"), read(&root, "to/z/latest")],
+            ["data"; 2]
+        );
+        assert_eq!(sync(root.path(), &[], rules).await, 0);
+        assert!(!root.path().join("from/a").exists());
+    }
+
     #[tokio::test]
     async fn a_link_in_the_destination_does_not_count_as_a_copy_of_its_target() {
         let deleting = Rules {
@@ -785,12 +873,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_replaces_a_directory_once_that_has_no_files() {
+    async fn a_file_replaces_a_directory_only_if_that_has_no_files_and_may_be_deleted() {
         let root = tempfile::tempdir().unwrap();
         let entries = [("from/out", "whole"), ("to/out/year/part", "old")];
         assert_eq!(sync(root.path(), &entries, Rules::default()).await, 1);
         fs::remove_file(root.path().join("to/out/year/part")).unwrap();
-        assert_eq!(sync(root.path(), &[], Rules::default()).await, 0);
+        assert_eq!(sync(root.path(), &[], Rules::default()).await, 1);
+        let deleting = Rules {
+            delete_dst: true,
+            ..Rules::default()
+        };
+        assert_eq!(sync(root.path(), &[], deleting).await, 0);
         assert_eq!(fs::read(root.path().join("to/out")).unwrap(), b"whole");
     }
 

@@ -99,6 +99,48 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+fn a_file_that_changes_during_its_upload_is_uploaded_again() {
+    let scratch = scratch();
+    write(scratch.path(), "log", b"short");
+    let tree = scratch.path().to_owned();
+    let port = support::odd_s3::serve(move |request| {
+        if request.head.starts_with("PUT /bucket/log")
+            && fs::read(tree.join("log")).unwrap() == b"short"
+        {
+            write(&tree, "log", b"longer now");
+        }
+        let listing = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
+        let is_listing = request.head.starts_with("GET");
+        (200, if is_listing { listing } else { "" }.to_owned())
+    });
+    let from = format!("{}/", scratch.path().display());
+    let ran = summary(&[&from, &format!("http://127.0.0.1:{port}/bucket/")]);
+    assert_eq!(ran["copied_bytes"], 10);
+}
+
+#[test]
+#[ignore = "needs SeaweedFS"]
+fn an_update_finds_a_change_in_the_second_of_the_last_upload() {
+    let (s3, scratch) = (S3::start(), scratch());
+    let (tree, back) = (scratch.path().join("tree"), scratch.path().join("back"));
+    let (from, bucket) = (
+        format!("{}/", tree.display()),
+        s3.bucket_url("second/prefix"),
+    );
+    write(&tree, "step", b"1");
+    summary(&[&from, &bucket]);
+    summary(&[&bucket, text(&back)]);
+    let uploaded = fs::metadata(back.join("step")).unwrap().modified();
+    write(&tree, "step", b"2");
+    let file = fs::File::open(tree.join("step")).unwrap();
+    file.set_modified(uploaded.unwrap()).unwrap();
+    assert_eq!(
+        counts(&summary(&[&from, &bucket, "--update"])),
+        [1, 1, 0, 0]
+    );
+}
+
+#[test]
 #[ignore = "needs SeaweedFS"]
 fn a_tree_goes_to_a_bucket_and_back_and_then_only_what_differs() {
     let s3 = S3::start();

@@ -13,7 +13,7 @@ use futures::stream::{self, Stream, StreamExt};
 use super::marker;
 use super::overlap::{Cautions, Ends};
 use super::place::{PIECE, Place, Reader, Trouble};
-use super::plan::{Pair, Rules, Step};
+use super::plan::{Pair, Rules, Step, compare_seconds};
 use super::tree::{Link, Tree};
 
 /// S3 takes 10,000 parts; room for a source that grew.
@@ -77,35 +77,44 @@ fn compare_times(source: i64, destination: i64) -> Ordering {
 impl Copier {
     /// What the rules say about `pair`, with what only files can tell.
     pub(crate) fn decide(&self, pair: &Pair) -> Step {
-        let (rules, step) = (&self.rules, self.rules.decide(pair));
-        let (Pair::Both(ours, theirs), Some(tree)) = (pair, self.destination.tree()) else {
-            return step;
+        let rules = &self.rules;
+        let Pair::Both(ours, theirs) = pair else {
+            return rules.decide(pair);
+        };
+        let Some(tree) = self.destination.tree() else {
+            // An object has the second of its upload, in which the source may have changed again.
+            let may_be_older = rules.update && compare_seconds(ours, theirs).is_eq();
+            return match rules.decide(pair) {
+                Step::Skip if may_be_older && !rules.ignore_existing => Step::Check,
+                step => step,
+            };
+        };
+        let times = if self.source.is_bucket() {
+            compare_seconds(ours, theirs)
+        } else {
+            compare_times(ours.modified, theirs.modified)
         };
         // A link is no copy, because the same run may replace or delete its target. With
         // `--delete-src`, it may lead to the source, which `check_links` reports.
-        let is_kept = rules.ignore_existing && !rules.delete_dst;
-        if tree.was_link(&ours.key) && !is_kept && !rules.delete_src {
+        let is_protected = rules.ignore_existing || rules.update && times.is_lt();
+        if tree.was_link(&ours.key) && (rules.delete_dst || !is_protected) && !rules.delete_src {
             return Step::Copy;
         }
-        if rules.force_update || rules.ignore_existing || self.source.is_bucket() {
-            return step;
-        }
-        match (rules.update).then(|| compare_times(ours.modified, theirs.modified)) {
-            Some(Ordering::Greater) => Step::Copy,
-            Some(Ordering::Less) if step == Step::Copy => Step::Skip,
-            _ => step,
-        }
+        rules.decide_both(times, ours.bytes != theirs.bytes)
     }
 
-    /// Copies an object that the destination's listing lacks. A listing may turn out to be
-    /// unordered only later, so it does not justify overwriting what the rules protect.
+    /// Copies an object that the destination's listing lacks. A listing follows no link to a
+    /// directory and may turn out to be unordered only later, so it does not justify overwriting
+    /// what the rules protect.
     pub(crate) async fn add(&self, object: &PlainObject) -> Result<Done, Trouble> {
         let mut step = Step::Copy;
         if (self.rules.update || self.rules.ignore_existing)
-            && self.destination.is_bucket()
             && let Some(existing) = self.destination.find(&object.key).await?
         {
-            step = self.rules.decide(&Pair::Both(object.clone(), existing));
+            if let Some(tree) = self.destination.tree() {
+                tree.check_detours(&object.key).await?;
+            }
+            step = self.decide(&Pair::Both(object.clone(), existing));
         }
         self.run(step, object).await
     }
@@ -125,6 +134,7 @@ impl Copier {
                 // The source's listing may turn out to be unordered or incomplete only later.
                 if self.source.find(&object.key).await?.is_none() {
                     self.check_mounts(&object.key).await?;
+                    self.check_unlinked(&self.destination, &object.key).await?;
                     done.deleted = u64::from(self.destination.delete(object).await?);
                 }
                 return Ok(done);
@@ -161,6 +171,7 @@ impl Copier {
             }
             self.check_links(&object.key, done.copied.is_some()).await?;
             self.check_headers(&object.key).await?;
+            self.check_unlinked(&self.source, &object.key).await?;
             if let Some(tree) = self.destination.tree().filter(|_| done.copied.is_none()) {
                 tree.flush(&object.key).await?;
             }
@@ -175,6 +186,19 @@ impl Copier {
             done.deleted = u64::from(self.source.delete_copied(object).await?);
         }
         Ok(done)
+    }
+
+    /// Fails if the source has a symbolic link to this file of `place`.
+    async fn check_unlinked(&self, place: &Place, key: &str) -> Result<(), Trouble> {
+        if let (Some(source), Some(tree)) = (self.source.tree(), place.tree())
+            && let Some(link) = source.link_to(tree, key).await?
+        {
+            return Err(Trouble::Failed(format!(
+                "it is not deleted, because the symbolic link {link} in SRC leads to it; run the \
+                 command again once that link is gone"
+            )));
+        }
+        Ok(())
     }
 
     /// Fails unless the destination has the headers that may be needed to read the source's object.
@@ -326,8 +350,13 @@ impl Copier {
         let limit = self.limit.as_ref();
         let source = self.source.open(&object.key, object.bytes, limit).await?;
         let sum = match (self.destination.bucket(), self.destination.tree()) {
-            (Some(bucket), _) => put(bucket, object, &source, limit).await?,
-            (None, Some(tree)) => write(tree, object, &source, limit).await?,
+            (Some(bucket), _) => {
+                let sum = put(bucket, object, &source, limit).await?;
+                // The object is newer than a change during its upload, which `--update` would skip.
+                source.settle().await?;
+                sum
+            }
+            (None, Some(tree)) => write(tree, object, &source, limit, &self.rules).await?,
             (None, None) => unreachable!("a place is a bucket or a tree"),
         };
         Ok((source.bytes(), sum))
@@ -406,11 +435,13 @@ async fn write(
     object: &PlainObject,
     source: &Reader,
     limit: Option<&RateLimit>,
+    rules: &Rules,
 ) -> Result<u32, Trouble> {
     let at_destination = |error: std::io::Error| Trouble::Failed(format!("DST: {error}"));
     let mut sum = crc32fast::Hasher::new();
     let created = tree.create(&object.key).await;
     let mut writer = created.map_err(at_destination)?;
+    writer.may_delete = rules.delete_dst;
     let pieces = read(source, limit);
     futures::pin_mut!(pieces);
     while let Some(bytes) = pieces.next().await {

@@ -1,45 +1,73 @@
-//! Keeps symbolic links in the destination from making two keys one file.
+//! Keeps symbolic links in the destination from making two keys one file, or changing the source.
 
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 
 use super::files::{Files, Identity};
 use super::tree::is_absent;
 
-/// The links to directories that a run has written through, each with its [`lineage`].
 #[derive(Debug, Default)]
-pub(super) struct Detours(Mutex<HashMap<PathBuf, Vec<Identity>>>);
+pub(super) struct Detours {
+    /// The links to directories that a run has written through, each with its [`lineage`].
+    known: Mutex<HashMap<PathBuf, Vec<Identity>>>,
+    /// The root of the source, if that is a tree.
+    source: OnceLock<Identity>,
+}
 
 impl Detours {
-    /// Fails if a link between `root` and `directory` leads to a tree that overlaps `root`, or that
-    /// of another link.
-    pub(super) fn check(&self, files: &Files, root: &Path, directory: &Path) -> io::Result<()> {
+    pub(super) fn spare(&self, source: Identity) {
+        self.source.get_or_init(|| source);
+    }
+
+    /// Fails if a link between `root` and the file at `path` leads to a tree that overlaps `root` or
+    /// that of another link, or if it puts the file into the source.
+    pub(super) fn check(&self, files: &Files, root: &Path, path: &Path) -> io::Result<()> {
         let is_below = |it: &&Path| it.starts_with(root) && *it != root;
-        for link in directory.ancestors().take_while(is_below) {
-            let is_link = match files.is_link(link) {
-                Err(error) if is_absent(&error) => false,
+        let mut deepest = None;
+        for directory in path.ancestors().skip(1).take_while(is_below) {
+            let is_link = match files.is_link(directory) {
+                Err(error) if is_absent(&error) => continue,
                 found => found?,
             };
-            if !is_link || self.0.lock().contains_key(link) {
+            let deepest = *deepest.get_or_insert(directory);
+            if !is_link {
                 continue;
             }
-            let (ours, of_root) = (lineage(files, link)?, lineage(files, root)?);
-            let overlaps =
-                |theirs: &Vec<Identity>| ours.contains(&theirs[0]) || theirs.contains(&ours[0]);
-            let mut known = self.0.lock();
-            if overlaps(&of_root) || known.iter().any(|it| it.0 != link && overlaps(it.1)) {
-                return Err(io::Error::other(format!(
-                    "the symbolic link {} leads to files that have another name in DST; remove it",
-                    link.display()
-                )));
+            if let Some(source) = self.source.get()
+                && lineage(files, deepest)?.contains(source)
+            {
+                return Err(rejection(directory, "into SRC"));
             }
-            known.insert(link.to_owned(), ours);
+            self.admit(files, root, directory)?;
         }
         Ok(())
     }
+
+    fn admit(&self, files: &Files, root: &Path, link: &Path) -> io::Result<()> {
+        if self.known.lock().contains_key(link) {
+            return Ok(());
+        }
+        let (ours, of_root) = (lineage(files, link)?, lineage(files, root)?);
+        let overlaps =
+            |theirs: &Vec<Identity>| ours.contains(&theirs[0]) || theirs.contains(&ours[0]);
+        let mut known = self.known.lock();
+        if overlaps(&of_root) || known.iter().any(|it| it.0 != link && overlaps(it.1)) {
+            return Err(rejection(link, "to files that have another name in DST"));
+        }
+        known.insert(link.to_owned(), ours);
+        Ok(())
+    }
+}
+
+fn rejection(link: &Path, target: &str) -> io::Error {
+    let link = link.display();
+    io::Error::other(format!(
+        "the symbolic link {link} leads {target}; remove it"
+    ))
 }
 
 /// The directory that `path` leads to, and those above it.

@@ -49,6 +49,12 @@ pub(crate) enum Step {
     DeleteDestination,
 }
 
+/// Servers count in seconds, and a copy has the second of its source.
+pub(crate) fn compare_seconds(source: &PlainObject, destination: &PlainObject) -> Ordering {
+    let second = |object: &PlainObject| object.modified.div_euclid(1_000_000_000);
+    second(source).cmp(&second(destination))
+}
+
 impl Rules {
     /// What is done about `pair`.
     pub(crate) fn decide(&self, pair: &Pair) -> Step {
@@ -57,27 +63,26 @@ impl Rules {
             Pair::Source(_) => Step::Copy,
             Pair::Destination(_) if self.delete_dst => Step::DeleteDestination,
             Pair::Destination(_) => Step::Skip,
-            Pair::Both(..) if self.ignore_existing => Step::Skip,
             Pair::Both(source, destination) => {
-                // Servers count in seconds, and a copy has the second of its source.
-                let second = |object: &PlainObject| object.modified.div_euclid(1_000_000_000);
                 let differ = source.bytes != destination.bytes;
-                let copy = match (self.update, second(source).cmp(&second(destination))) {
-                    _ if self.force_update => true,
-                    (false, _) | (true, Ordering::Equal) => differ,
-                    (true, Ordering::Greater) => true,
-                    (true, Ordering::Less) => false,
-                };
-                match copy {
-                    true => Step::Copy,
-                    // Its bytes may differ since it was written to later: left alone, as without --check-all.
-                    false if differ => Step::Skip,
-                    false if self.check_all => Step::Check,
-                    // What goes must be there: equal lengths are not enough.
-                    false if self.delete_src => Step::Compare,
-                    false => Step::Skip,
-                }
+                self.decide_both(compare_seconds(source, destination), differ)
             }
+        }
+    }
+
+    /// What is done about a key that both ends have. `times` compares the source's with the
+    /// destination's.
+    pub(crate) fn decide_both(&self, times: Ordering, sizes_differ: bool) -> Step {
+        let times = if self.update { times } else { Ordering::Equal };
+        match times {
+            _ if self.ignore_existing => Step::Skip,
+            _ if self.force_update => Step::Copy,
+            Ordering::Greater => Step::Copy,
+            Ordering::Equal if sizes_differ => Step::Copy,
+            Ordering::Equal if self.check_all => Step::Check,
+            // What goes must be there: equal lengths are not enough.
+            _ if self.delete_src && !sizes_differ => Step::Compare,
+            _ => Step::Skip,
         }
     }
 }
@@ -232,7 +237,7 @@ mod tests {
             ..Rules::default()
         };
         assert_eq!(rules.decide(&both((1, 1), (2, 9))), Step::Skip);
-        assert_eq!(rules.decide(&both((1, 1), (1, 9))), Step::Check);
+        assert_eq!(rules.decide(&both((1, 1), (1, 9))), Step::Compare);
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! [`Tree`]: a directory of this machine or of a volume as a place of objects. Keys are paths.
 
-use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -9,11 +8,11 @@ use std::{fs, io};
 use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
 use heliofs_proto::names::is_internal;
-use parking_lot::Mutex;
 use rustix::fs::FileType;
 
 use super::detours::Detours;
 use super::files::{File, Files, Identity, OF_THE_VOLUME, Stat, nanos, reserved};
+use super::links::Links;
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
 pub(super) const TEMPORARY: &str = heliofs_proto::names::SYNC_PREFIX;
@@ -29,8 +28,7 @@ pub(crate) struct Tree {
     /// The directory that the first walk found at `root`.
     walked: Arc<OnceLock<Identity>>,
     detours: Arc<Detours>,
-    /// The keys that a walk has found to be symbolic links to files.
-    links: Arc<Mutex<HashSet<String>>>,
+    links: Arc<Links>,
 }
 
 /// What a walk hands out.
@@ -60,6 +58,8 @@ pub(crate) struct Writer {
     temporary: Option<PathBuf>,
     path: PathBuf,
     offset: u64,
+    /// Whether it replaces a directory that has no files. That may have a quota or a token.
+    pub(super) may_delete: bool,
 }
 
 fn object(key: String, stat: &Stat) -> PlainObject {
@@ -200,9 +200,54 @@ impl Tree {
         Ok(())
     }
 
+    /// A walk that only notes the symbolic links to files.
+    pub(super) fn find_links(&self, enter: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        let mut directories = vec![String::new()];
+        while let Some(directory) = directories.pop() {
+            let names = self.names(&directory, false, &mut |_| true);
+            let names = names.map_err(|(_, error)| error)?.into_iter();
+            directories.extend(names.filter(|key| key.ends_with('/') && enter(key)));
+        }
+        Ok(())
+    }
+
     /// Whether a walk has found `key` to be a symbolic link.
     pub(super) fn was_link(&self, key: &str) -> bool {
-        self.links.lock().contains(key)
+        self.links.has(key)
+    }
+
+    /// A symbolic link of this tree that would lead nowhere without the file at `key` of `other`.
+    /// It finds only links that a walk has seen.
+    pub(super) async fn link_to(&self, other: &Self, key: &str) -> io::Result<Option<String>> {
+        if self.links.is_empty() || other.was_link(key) {
+            return Ok(None);
+        }
+        let target = match other.stat(key).await {
+            Err(error) if is_absent(&error) => return Ok(None),
+            target => target?,
+        };
+        // With another name, the data outlasts the deletion.
+        if target.nlink > 1 {
+            return Ok(None);
+        }
+        for link in self.links.to(target.identity()) {
+            if self.find(&link).await?.is_some() {
+                return Ok(Some(link));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lets no symbolic link of this tree lead a write into the directory `source`.
+    pub(super) fn spare(&self, source: Identity) {
+        self.detours.spare(source);
+    }
+
+    /// Fails if the links on the way to `key` make it the file of another key, or of the source.
+    pub(super) async fn check_detours(&self, key: &str) -> io::Result<()> {
+        let (path, root, detours) = (self.path(key), self.root.clone(), self.detours.clone());
+        let check = move |files: &Files| detours.check(files, &root, &path);
+        self.files.run(check).await
     }
 
     /// Keys right below a directory, in reverse order; those of directories end with `/`.
@@ -245,7 +290,7 @@ impl Tree {
                 match self.files.stat(&path.join(&name)) {
                     Ok(target) if target.is_file() => {
                         let key = format!("{directory}{text}");
-                        self.links.lock().insert(key.clone());
+                        self.links.add(&key, target.identity());
                         keys.push(key);
                     }
                     // A tree of links may have no end.
@@ -365,7 +410,7 @@ impl Tree {
         let (root, detours) = (self.root.clone(), self.detours.clone());
         let create = move |files: &Files| {
             let directory = path.parent().unwrap_or(Path::new("/"));
-            detours.check(files, &root, directory)?;
+            detours.check(files, &root, &path)?;
             files.create_directory(directory)?;
             let (file, temporary) = files.create_beside(&path)?;
             Ok(Writer {
@@ -374,6 +419,7 @@ impl Tree {
                 temporary,
                 path,
                 offset: 0,
+                may_delete: false,
             })
         };
         self.files.run(create).await
@@ -477,7 +523,7 @@ impl Writer {
         let publish = || self.files.publish(&self.file, temporary, &self.path);
         match publish() {
             // Deletions leave the directories behind.
-            Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
+            Err(error) if self.may_delete && error.kind() == io::ErrorKind::IsADirectory => {
                 let Some(directories) = empty_directories(&self.files, &self.path)? else {
                     return Err(error);
                 };
