@@ -16,21 +16,25 @@ from typing import ClassVar
 class Claim:
     """The right of an unclosed file to change its path."""
 
-    _all: ClassVar[set[Claim]] = set()
+    # By the hash of their path. Threads and finalizers share this without a lock, so no set is
+    # ever removed.
+    _groups: ClassVar[dict[int, set[Claim]]] = {}
+    _GROUPS_MAX = 1 << 12
     _numbers = itertools.count()
 
     def __init__(self, path: str, is_append: bool) -> None:
         self._path = os.path.normpath(path)
         self._is_append = is_append
         self._number = next(self._numbers)
-        self._is_stale = False
+        self.is_stale = False
         # Whether anything has been written to the file.
         self.has_data = False
         # Of two threads, at least one sees the other's claim.
-        self._all.add(self)
+        self._group = self._group_of(self._path)
+        self._group.add(self)
         for other in self._at(path):
             if other._is_append and not is_append:
-                other._is_stale = True
+                other.is_stale = True
             elif is_append and not other._is_append:
                 self.release()
                 message = "this process is still replacing the file; close it before you append"
@@ -38,24 +42,24 @@ class Claim:
 
     @property
     def is_valid(self) -> bool:
-        return self in self._all
+        return self in self._group
 
     def check_write(self) -> None:
-        if self._is_stale:
+        if self.is_stale:
             message = "this process has begun to replace the file; open it again to append"
             raise OSError(errno.ESTALE, message, self._path)
 
     def release(self) -> None:
-        self._all.discard(self)
+        self._group.discard(self)
 
     def supersede_earlier(self) -> None:
         """Its file has been stored."""
-        for other in self._all.copy():
+        for other in self._group.copy():
             if other._path == self._path and (other._is_append or other._number < self._number):
                 other._supersede()
 
     def _supersede(self) -> None:
-        self._is_stale = self._is_append
+        self.is_stale = self._is_append
         self.release()
 
     @classmethod
@@ -80,13 +84,23 @@ class Claim:
     @classmethod
     def _at(cls, path: str) -> list[Claim]:
         path = os.path.normpath(path)
-        return [it for it in cls._all.copy() if it._path == path]
+        return [it for it in cls._group_of(path).copy() if it._path == path]
+
+    @classmethod
+    def _group_of(cls, path: str) -> set[Claim]:
+        return cls._groups.setdefault(hash(path) % cls._GROUPS_MAX, set())
 
     @classmethod
     def _below(cls, path: str) -> list[Claim]:
         prefix = os.path.normpath(path) + "/"
-        return [it for it in cls._all.copy() if f"{it._path}/".startswith(prefix)]
+        claims = set[Claim]().union(*cls._groups.copy().values())
+        return [it for it in claims if f"{it._path}/".startswith(prefix)]
+
+    @classmethod
+    def forget_all(cls) -> None:
+        for group in cls._groups.values():
+            group.clear()
 
 
 # A child never learns that its parent has closed a file.
-os.register_at_fork(after_in_child=Claim._all.clear)
+os.register_at_fork(after_in_child=Claim.forget_all)

@@ -26,6 +26,8 @@ WRITE_BYTES = 1 << 20
 # Python normally shows no traceback for these, so nobody would see a note on them.
 SILENT_EXCEPTIONS = (SystemExit, GeneratorExit, StopIteration, StopAsyncIteration)
 
+INTERRUPTED = "was interrupted, so its unflushed writes may be lost"
+
 
 class RawReader(io.RawIOBase):
     """Reads a file up to the length that it had when it was opened."""
@@ -231,10 +233,12 @@ class Writer(io.RawIOBase):
             if self.closed:
                 raise ValueError("I/O operation on closed file")
             sink = self._usable()
-            self._is_incomplete = True
+            is_buffered = len(self._buffer) + len(view) < self._piece
+            # An append that only joins the buffer is atomic, so Ctrl-C spares the earlier ones.
+            self._is_incomplete = self.mode != "ab" or not is_buffered or self._claim.is_stale
             # The finalizer of a text wrapper hides this error, but an incomplete file is reported.
             self._claim.check_write()
-            if len(self._buffer) + len(view) >= self._piece:
+            if not is_buffered:
                 self._drain(sink)
             if len(view) < self._piece:
                 self._buffer += view
@@ -242,14 +246,13 @@ class Writer(io.RawIOBase):
                 for start in range(0, len(view), self._piece):
                     sink.write(view[start : start + self._piece])
             self._position += len(view)
-            self._claim.has_data = True
+            self._claim.has_data |= len(view) > 0
             self._is_incomplete = False
         return len(view)
 
     def _drain(self, sink: Sink) -> None:
         if self._buffer:
-            sink.write(self._buffer)
-            self._buffer.clear()
+            sink.drain(self._buffer)
 
     def flush(self) -> None:
         """Makes appended data durable. The other modes publish nothing before `close`."""
@@ -260,7 +263,9 @@ class Writer(io.RawIOBase):
                 self._drain(self._usable())
                 self._usable().sync()
             # Ctrl-C must not wait for a cluster that is unreachable.
-            elif not self._is_incomplete:
+            elif self._is_incomplete:
+                _warn(self.path, INTERRUPTED)
+            else:
                 self._is_incomplete = True
                 self._is_incomplete = not _flush_promptly(self.path, self._sink, self._buffer)
 
@@ -352,8 +357,7 @@ def _uncaught() -> BaseException | None:
 
 def _flush_promptly(path: str, sink: Sink, rest: bytearray) -> bool:
     if not (is_flushed := sink.flush_promptly(rest)):
-        _warn(path, "was interrupted, so its unflushed writes may be lost")
-    rest.clear()
+        _warn(path, INTERRUPTED)
     return is_flushed
 
 
@@ -406,3 +410,5 @@ class CompressingWriter(io.RawIOBase):
                 self._compressor.close()
             finally:
                 self._file._is_wrapper_dropped = False
+                # A compressor also writes a header and a trailer.
+                self._file._claim.has_data = self._position > 0

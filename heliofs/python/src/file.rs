@@ -3,7 +3,7 @@
 use heliofs_sdk::{File, Replacement};
 use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PySlice};
+use pyo3::types::{PyByteArray, PyBytes, PySlice};
 
 use crate::error::os_error;
 use crate::exit;
@@ -88,14 +88,12 @@ impl Sink {
     }
 
     fn write(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<()> {
-        let mut destination = self.destination.take()?;
-        let data = data.to_vec(py)?;
-        match &mut destination {
-            Destination::Replace(file) => call(py, file.write(data))?,
-            Destination::Append(file) => call(py, file.append(data))?,
-        }
-        self.destination = Owned::new(destination);
-        Ok(())
+        self.send(py, || data.to_vec(py))
+    }
+
+    /// Writes `buffer` and empties it. In Python, a signal handler could run between the two.
+    fn drain(&mut self, py: Python<'_>, buffer: &Bound<'_, PyByteArray>) -> PyResult<()> {
+        self.send(py, || take(buffer))
     }
 
     fn sync(&self, py: Python<'_>) -> PyResult<()> {
@@ -114,9 +112,9 @@ impl Sink {
         }
     }
 
-    /// Appends `data` and syncs the file after Ctrl-C. Returns whether that has ended in time.
-    fn flush_promptly(&mut self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<bool> {
-        let (Destination::Append(file), data) = (self.destination.take()?, data.to_vec(py)?) else {
+    /// Drains `data` and syncs the file after Ctrl-C. Returns whether that has ended in time.
+    fn flush_promptly(&mut self, py: Python<'_>, data: &Bound<'_, PyByteArray>) -> PyResult<bool> {
+        let (Destination::Append(file), data) = (self.destination.take()?, take(data)?) else {
             return Ok(false);
         };
         note_interruption();
@@ -131,6 +129,26 @@ impl Sink {
         self.destination = Owned::new(Destination::Append(file));
         Ok(true)
     }
+}
+
+impl Sink {
+    /// After a failure, every later call fails too.
+    fn send(&mut self, py: Python<'_>, data: impl FnOnce() -> PyResult<Vec<u8>>) -> PyResult<()> {
+        let mut destination = self.destination.take()?;
+        let data = data()?;
+        match &mut destination {
+            Destination::Replace(file) => call(py, file.write(data))?,
+            Destination::Append(file) => call(py, file.append(data))?,
+        }
+        self.destination = Owned::new(destination);
+        Ok(())
+    }
+}
+
+fn take(buffer: &Bound<'_, PyByteArray>) -> PyResult<Vec<u8>> {
+    let data = buffer.to_vec();
+    buffer.resize(0)?;
+    Ok(data)
 }
 
 /// Calls a function when it is freed, and tells it whether an exception is propagating. Python

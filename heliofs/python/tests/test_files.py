@@ -7,6 +7,7 @@ import os
 import pickle
 import re
 import signal
+import sys
 import threading
 import warnings
 from contextlib import suppress
@@ -218,6 +219,28 @@ def test_a_failed_call_does_not_keep_its_callers_file_from_being_dropped(fs, roo
         assert fs.cat(f"{root}/a") == b"new"
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("compression", [None, "gzip", "bz2"])
+def test_a_file_that_is_dropped_empty_replaces_nothing(fs, root, compression):
+    fs.pipe(f"{root}/a", b"old")
+    with pytest.warns(RuntimeWarning, match="neither written nor closed"):
+        fs.open(f"{root}/a", "wb", compression=compression).write(b"")
+    assert fs.cat(f"{root}/a") == b"old"
+
+
+@pytest.mark.parametrize("moment", [("c_return", "_drain"), ("call", "check_write")])
+def test_an_interrupt_neither_repeats_nor_drops_an_appended_record(fs, root, moment):
+    def interrupt(frame, event, _):
+        if (event, frame.f_code.co_name) == moment:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt), fs.open(f"{root}/a", "ab") as file:
+        file.write(b"record")
+        sys.setprofile(interrupt)
+        file.write(b"")
+        file.flush()
+    assert fs.cat(f"{root}/a") == b"record"
 
 
 def test_a_new_exception_is_not_taken_for_the_one_at_open(fs, root):
