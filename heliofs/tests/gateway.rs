@@ -352,6 +352,10 @@ fn swift_shows_the_same_objects() {
     let list = ask("/photos?delimiter=/&format=json", &[]);
     assert!(list.ends_with(r#"[{"subdir":"2026/"}]"#), "{list}");
 
+    fs::write(mount.join("photos/2026.csv"), "sorts before the slash").unwrap();
+    let list = ask("/photos?marker=2026", &[]);
+    assert!(list.ends_with("2026.csv\n2026/one\n"), "{list}");
+
     // Segments become one file.
     let manifest = r#"[{"path":"photos/2026/one"},{"path":"photos/2026/one"}]"#;
     let joined = ask(

@@ -256,6 +256,11 @@ fn errors_have_the_codes_of_s3_and_a_request_id() {
         400,
         &["BadDigest", "connection: close"],
     );
+    let with_cdata = delete.replace("file", "file<![CDATA[&old]]>");
+    let deleted = gateway.ask_with("POST", "bucket?delete=", &["-d", &with_cdata]);
+    expect(deleted, 400, &["MalformedXML"]);
+    let of_s3cmd = gateway.ask_with("GET", "bucket/file", &["--aws-sigv4", "aws:amz:US:s3"]);
+    expect(of_s3cmd, 400, &["<Region>us-east-1</Region>"]);
     expect(gateway.ask("GET", "bucket/file", &[]), 200, &[]);
 }
 

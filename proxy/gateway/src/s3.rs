@@ -283,7 +283,7 @@ impl S3 for Answers {
         request: S3Request<DeleteObjectInput>,
     ) -> Answer<DeleteObjectOutput> {
         let request = restore(request);
-        let if_match = conditions::text(&request.headers, "if-match");
+        let if_match = conditions::as_sent(&request.headers, "if-match");
         self.delete(request.input, if_match).await
     }
 

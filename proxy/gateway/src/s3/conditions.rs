@@ -24,11 +24,16 @@ pub(super) const BY_DATE: [&str; 4] = [
     "x-amz-copy-source-if-unmodified-since",
 ];
 
-/// The value of a header. Several lines of it are one list, and an empty one is none.
+/// The value of a header of a read, where an empty one is none.
 pub(super) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
+    as_sent(headers, name).filter(|it| !it.is_empty())
+}
+
+/// The value of a header. Several lines of it are one list.
+pub(super) fn as_sent(headers: &HeaderMap, name: &str) -> Option<String> {
     let lines = headers.get_all(name).into_iter();
     let lines = Vec::from_iter(lines.map(|it| String::from_utf8_lossy(it.as_bytes())));
-    Some(lines.join(",")).filter(|it| !it.is_empty())
+    (!lines.is_empty()).then(|| lines.join(","))
 }
 
 fn failed(condition: &str) -> S3Error {
@@ -131,7 +136,7 @@ pub(super) fn is_etag(text: &str) -> bool {
 
 /// The list in a condition of a write. One that names nothing would let anything be overwritten.
 fn etags(headers: &HeaderMap, name: &str) -> S3Result<Option<String>> {
-    match text(headers, name) {
+    match as_sent(headers, name) {
         Some(list) if !list.split(',').all(is_etag) => {
             Err(s3_error!(InvalidArgument, "{name} must be ETags or *"))
         }
@@ -221,5 +226,14 @@ mod tests {
         assert!(allows(etag("one"), None, Some(&object)));
         assert!(!allows(etag("two"), None, Some(&object)));
         assert!(!allows(any(), None, None));
+    }
+
+    #[test]
+    fn a_write_with_an_empty_condition_is_rejected() {
+        for name in ["if-match", "if-none-match"] {
+            let mut headers = HeaderMap::new();
+            headers.insert(name, "".parse().unwrap());
+            assert!(Writing::of(&headers).is_err(), "{name}");
+        }
     }
 }

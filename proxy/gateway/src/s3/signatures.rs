@@ -1,8 +1,10 @@
 //! Rejects signatures by their form, before s3s verifies them.
 
 use axum::extract::Request;
+use s3s::region::Region;
 use s3s::{S3Result, s3_error};
 
+use super::errors::with_fields;
 use crate::objects::name::parameters;
 
 /// The longest life of a presigned URL. Source: the limit of S3.
@@ -67,6 +69,19 @@ pub(super) fn check(request: &Request) -> S3Result<()> {
     };
     if !header.starts_with("AWS4-") {
         return Err(s3_error!(InvalidArgument, "Unsupported Authorization Type"));
+    }
+    let scope = header
+        .split("Credential=")
+        .nth(1)
+        .and_then(|it| it.split(',').next());
+    let region = scope.and_then(|it| it.rsplit('/').nth(2));
+    if let Some(region) = region.filter(|it| !it.is_empty() && Region::new((*it).into()).is_err()) {
+        // s3cmd signs for the region `US`, and repeats the request for the one that this names.
+        let error = s3_error!(
+            AuthorizationHeaderMalformed,
+            "The authorization header is malformed; the region {region:?} is wrong; expecting 'us-east-1'"
+        );
+        return Err(with_fields(error, &[("Region", "us-east-1")]));
     }
     let fields = ["Credential=", "SignedHeaders=", "Signature="];
     match fields.iter().all(|field| header.contains(field)) {

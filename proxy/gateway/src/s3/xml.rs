@@ -102,6 +102,13 @@ impl Document {
     pub(super) fn check(extensions: &Extensions, headers: &HeaderMap) -> S3Result<()> {
         let recording = extensions.get::<Self>().map(|it| it.0.lock());
         match recording.as_deref() {
+            // s3s would skip that text, and so read another key.
+            Some(Some(recording)) if recording.bytes.windows(9).any(|it| it == b"<![CDATA[") => {
+                Err(s3_error!(
+                    MalformedXML,
+                    "CDATA sections are not supported; escape the text instead"
+                ))
+            }
             Some(Some(recording)) => check_document(headers, &recording.bytes),
             _ => Ok(()),
         }

@@ -144,8 +144,19 @@ impl Swift {
             max,
         };
         // A directory goes by its name without a slash; its key has one.
-        if !before.is_empty() && self.objects.find(name, &format!("{before}/")).await.is_ok() {
-            ask.after.push('/');
+        let key = format!("{before}/");
+        if !before.is_empty() && (ask.delimiter != "/" || ask.prefix == key) {
+            let first = Ask {
+                prefix: key.clone(),
+                delimiter: "/".to_owned(),
+                after: String::new(),
+                max: 1,
+            };
+            // Only a directory that is listed can have been the last entry of a page.
+            let listed = self.objects.list(name, &first).await?.objects;
+            if listed.first().is_some_and(|it| it.key == key) {
+                ask.after = key;
+            }
         }
         let mut entries: Vec<(String, Map<String, Value>)> = Vec::new();
         // The last ones are known when all are.
