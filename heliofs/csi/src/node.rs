@@ -204,10 +204,12 @@ impl Node for Service {
         require("the volume id", &request.volume_id)?;
         let target = resolve(&request.target_path)?;
         let mut usage = Usage::of(&request.volume_capability.unwrap_or_default())?;
-        usage.read_only |= request.readonly;
         check_attributes(&request.volume_context)?;
+        let id = VolumeId::parse(&request.volume_id).map_err(Status::not_found)?;
+        // A snapshot is a clone, which only this keeps unchanged.
+        usage.read_only |= request.readonly || id.is_snapshot();
         let wanted = Publication {
-            id: VolumeId::parse(&request.volume_id).map_err(Status::not_found)?,
+            id,
             handle: request.volume_id.clone(),
             target,
             usage,

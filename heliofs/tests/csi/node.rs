@@ -369,6 +369,12 @@ fn one_handle_gives_separate_mounts_for_other_tokens_and_for_a_replaced_director
     fs::create_dir(home.join("current")).unwrap();
     let after = publish("photos/current", "after", &ann);
     assert!(before.join("old").exists() && !after.join("old").exists());
+
+    node.unpublish("photos/current", &after).unwrap();
+    fs::create_dir_all(home.join("daily.snapshot/data")).unwrap();
+    let snapshot = publish("photos/daily.snapshot/data", "snapshot", &ann);
+    let written = write_synced(&snapshot.join("new"), 1).unwrap_err();
+    assert_eq!(written.kind(), ErrorKind::ReadOnlyFilesystem);
 }
 
 #[test]
