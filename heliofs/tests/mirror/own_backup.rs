@@ -172,6 +172,69 @@ fn the_replica_alone_restores_every_moment_whatever_the_source_has_done() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_former_mirror_spares_the_backup_that_its_recovered_source_has_inherited() {
+    let mut sites = backed_up(1, false, "30d");
+    let mount = sites.mount(&sites.source, &[]);
+    let moments = [change(&mount, 0)];
+    mount.unmount();
+    sites.catch_up();
+    copy_all(&sites.mirror);
+    wait_for_backup(&sites.mirror);
+    sites.mirror.kill_node(0);
+    sites.source.kill_node(0);
+    fs::remove_dir_all(sites.path("source")).unwrap();
+    sites.source.wipe();
+    let (url, replica) = (sites.source.url(), sites.path("replica"));
+    let token = sites.mirror.token_file.to_str().unwrap();
+    let recover = [
+        "backup",
+        "recover",
+        &url,
+        &replica,
+        FORCE[1],
+        "--source-token-file",
+        token,
+    ];
+    sites.source.run(&recover).success();
+
+    sites.mirror.start_node(0);
+    wait_for("a reload", WITHIN, || {
+        (on(&sites.mirror, "mirror reload", &[]).code == 0).then_some(())
+    });
+    sites.catch_up();
+    on(&sites.mirror, "backup rm", &["--yes"]).success();
+    wait_for("the removal", WITHIN, || {
+        (on(&sites.mirror, "destroy", &["--yes", "--force"]).code == 0).then_some(())
+    });
+    expect_restorable(&sites, &moments);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn fsck_reads_the_replica_before_a_copier_has_checked_it_after_a_reload() {
+    let sites = Sites::start(1, false);
+    sites.give_bucket(&[]).success();
+    let mount = sites.mount(&sites.source, &[]);
+    fs::write(mount.join("file"), noise(400_000, 1)).unwrap();
+    mount.unmount();
+    sites.catch_up();
+    copy_all(&sites.mirror);
+    let mut damage = Command::new("find");
+    damage.arg(sites.path("replica")).args(["-size", "+300k"]);
+    run(damage.args(["-exec", "shred", "-n1", "--size=100K", "{}", "+"])).success();
+    on(&sites.mirror, "mirror reload", &[]).success();
+    wait_for_status(&sites.mirror, VOLUME, "the load", |it| it["loads"] == 2);
+    let checked = on(&sites.mirror, "fsck", &["--level", "data"]);
+    assert!(
+        checked.out.contains("1 damaged"),
+        "{}{}",
+        checked.out,
+        checked.err
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_source_that_is_rolled_back_replaces_no_moment() {
     let mut sites = backed_up(1, false, "30d");
     on(&sites.source, "backup rm", &["--yes"]).success();

@@ -7,13 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::cluster::HELIOFS;
-use crate::support::{Cluster, Mount, Process, scratch, wait_for};
+use crate::support::{BACKUP, Cluster, Mount, Process, Ran, scratch, wait_for};
 
-#[test]
-#[ignore = "needs root and FUSE"]
-fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file("vol", &[]);
+/// Runs the command that `command_for` gives for each of some names, while a database stages its log
+/// and commits its data. Returns the names.
+fn beside_a_database(cluster: &Cluster, command_for: impl Fn(&str) -> Ran) -> Vec<String> {
     let cache = scratch();
     let url = cluster.volume_url("vol");
     let writer = Mount::at(
@@ -36,7 +34,7 @@ fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
     transact(1);
     let (stop, names) = (
         AtomicBool::new(false),
-        Vec::from_iter((0..10).map(|it| it.to_string())),
+        Vec::from_iter((0..10).map(|it| format!("moment-{it}"))),
     );
     let results = std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -44,20 +42,48 @@ fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
                 .take_while(|_| !stop.load(Ordering::Relaxed))
                 .for_each(transact)
         });
-        let create =
-            |name: &String| cluster.run(&["snapshot", "create", &url, "/db", "--name", name]);
-        let results = Vec::from_iter(names.iter().map(create));
+        let results = Vec::from_iter(names.iter().map(|name| command_for(name)));
         stop.store(true, Ordering::Relaxed);
         results
     });
-    let reader = cluster.mount("vol");
-    for (name, result) in names.iter().zip(results) {
+    for result in results {
         result.success();
-        let [log, data] = ["log", "data"].map(|file| {
-            let bytes = fs::read(reader.join(format!(".snapshots/{name}/{file}"))).unwrap();
-            u64::from_be_bytes(*bytes.first_chunk().unwrap())
-        });
-        assert!((data..=data + 1).contains(&log), "log {log}, data {data}");
+    }
+    names
+}
+
+fn assert_log_is_not_behind(database: &Path) {
+    let [log, data] = ["log", "data"].map(|file| {
+        let bytes = fs::read(database.join(file)).unwrap();
+        u64::from_be_bytes(*bytes.first_chunk().unwrap())
+    });
+    assert!((data..=data + 1).contains(&log), "log {log}, data {data}");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let url = cluster.volume_url("vol");
+    let create = |name: &str| cluster.run(&["snapshot", "create", &url, "/db", "--name", name]);
+    let names = beside_a_database(&cluster, create);
+    let reader = cluster.mount("vol");
+    for name in names {
+        assert_log_is_not_behind(&reader.join(format!(".snapshots/{name}")));
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_mark_has_data_that_is_ahead_of_its_staged_log() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[BACKUP]);
+    let url = cluster.volume_url("vol");
+    let mark = |name: &str| cluster.run(&["backup", "mark", &url, name]);
+    for name in beside_a_database(&cluster, mark) {
+        let past = Mount::of(&cluster, "vol", &["--at", &name, "--cache-size", "0"]);
+        assert_log_is_not_behind(&past.join("db"));
     }
 }
 
@@ -90,4 +116,17 @@ fn the_cluster_removes_the_snapshot_of_a_killed_command() {
         names().iter().all(|it| !it.starts_with('.')).then_some(())
     });
     assert!(names().contains(&"whole".to_owned()));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_snapshot_of_a_volume_without_a_trash_has_the_directory_of_that_name() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (mount, url) = (cluster.mount("vol"), cluster.volume_url("vol"));
+    fs::create_dir(mount.join(".trash")).unwrap();
+    cluster
+        .run(&["snapshot", "create", &url, "/", "--name", "all"])
+        .success();
+    assert!(mount.join(".snapshots/all/.trash").is_dir());
 }

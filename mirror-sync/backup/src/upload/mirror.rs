@@ -38,8 +38,16 @@ fn job_for(source: &Source, volume: &v1::Volume, set: i64, duty: Duty) -> Option
     })
 }
 
+/// A mirror's bucket becomes its source's if that is recovered from it, and the sets there too.
+fn shares_bucket(volume: &v1::Volume) -> bool {
+    volume.mirror.is_some() && volume.second.is_none()
+}
+
 /// The job of writing the volume's open set.
 pub(super) fn job(source: &Source, volume: &v1::Volume) -> Option<Job> {
+    if shares_bucket(volume) {
+        return None;
+    }
     let backup = source.node().state.mirror_backup(VolumeId(volume.id))?;
     let duty = Duty::Write(backup.settings.clone()?.recipient);
     job_for(source, volume, backup.open_set()?.began, duty)
@@ -149,22 +157,29 @@ async fn expire(term: &Term, volume: &v1::Volume) -> Result {
         let Some(job) = job.filter(|_| backup.is_removing || has_expired(set.ended)) else {
             continue;
         };
-        let archive = job.open(&job.own).await?;
-        loop {
-            // An upload of the stopped writer may still arrive.
-            let index = archive.list().await?;
-            expect_keeper(term, &job, archive.bucket()).await?;
-            if index.0.is_empty() {
-                break;
-            }
-            archive.clear(&index).await?;
+        if !shares_bucket(volume) {
+            delete_set(term, &job, set.began).await?;
         }
-        sets::unmark(archive.bucket(), set.began).await?;
         change(term, &job, Change::Deleted(true)).await?;
     }
     if backup.keys.iter().any(|it| has_expired(it.retired)) {
         let changed = source.change_set(id, 0, Change::ExpireKeys(expiry));
         changed.await.map_err(Error::local)?;
     }
+    Ok(())
+}
+
+async fn delete_set(term: &Term, job: &Job, began: i64) -> Result {
+    let archive = job.open(&job.own).await?;
+    loop {
+        // An upload of the stopped writer may still arrive.
+        let index = archive.list().await?;
+        expect_keeper(term, job, archive.bucket()).await?;
+        if index.0.is_empty() {
+            break;
+        }
+        archive.clear(&index).await?;
+    }
+    sets::unmark(archive.bucket(), began).await?;
     Ok(())
 }

@@ -238,8 +238,7 @@ impl Job<'_> {
             volume: found.volume.id,
             name: found.volume.name.clone(),
             storage: Some(own.await?),
-            second: reachable_second(found.volume.second.clone(), found.prefix(), self.progress)
-                .await,
+            second: reachable_second(found.second().cloned(), found.prefix(), self.progress).await,
             backup_store,
             block_store: found.volume.block_store.clone(),
             prefix: found.prefix().to_owned(),

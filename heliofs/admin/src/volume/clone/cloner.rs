@@ -51,10 +51,11 @@ impl Kind<'_> {
     }
 
     /// A snapshot or a restore of the root holds neither the snapshots nor the trash.
-    pub(super) fn leaves_out(&self, parent: u64, name: &[u8]) -> bool {
+    /// In a volume without a trash, that is an ordinary name.
+    pub(super) fn leaves_out(&self, parent: u64, name: &[u8], has_trash: bool) -> bool {
         !matches!(self, Self::Clone)
             && parent == Ino::ROOT.0
-            && [layout::DIRECTORY.as_bytes(), meta_core::trash::NAME].contains(&name)
+            && (name == layout::DIRECTORY.as_bytes() || has_trash && name == meta_core::trash::NAME)
     }
 }
 

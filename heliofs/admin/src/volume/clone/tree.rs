@@ -21,11 +21,12 @@ use tokio::sync::Semaphore;
 
 use super::Cloned;
 use super::cloner::Kind;
-use super::source::{Source, unexpected};
+use super::source::Source;
 use super::target::Target;
 use super::walk::{Job, Outcome, Pair, Walk};
 use crate::progress::Stage;
 use crate::volume::snapshot::access::Top;
+use crate::volume::unstored::unexpected;
 
 /// How often one name of a live source may be replaced while it is being copied.
 const REPLACED_MAX: usize = 100;
@@ -216,8 +217,13 @@ impl<'a> TreeCopy<'a> {
         }
         let last = page.entries.last().filter(|_| !page.end);
         outcome.next = last.map(|it| it.cookie);
+        let has_trash = self.source.session.settings().trash_days > 0;
         let is_left_out = |it: &v1::DirEntry| {
-            is_live && it.ino == hidden || self.target.kind.leaves_out(pair.source.ino, &it.name)
+            is_live && it.ino == hidden
+                || self
+                    .target
+                    .kind
+                    .leaves_out(pair.source.ino, &it.name, has_trash)
         };
         let is_plain = |it: &v1::DirEntry| match it.kind() {
             FileKind::Directory => self.with_directories,

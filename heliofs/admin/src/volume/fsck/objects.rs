@@ -46,6 +46,16 @@ fn id_prefixes(live: &[v1::Segment]) -> Vec<String> {
     vec![String::new()]
 }
 
+/// Those of `ids` that `bucket` has, in the same order.
+async fn among(bucket: &blockstore::Bucket, ids: Vec<u64>) -> Vec<u64> {
+    let each = futures::stream::iter(ids).map(|id| async move {
+        let found = bucket.get_tail(&SegmentId(id).object_name(), 1).await;
+        found.is_ok().then_some(id)
+    });
+    let found = each.buffered(LOOKS).filter_map(std::future::ready);
+    found.collect().await
+}
+
 /// The next batch of segments, or of those among them that are in `only`.
 async fn next_batch(
     pages: &mut segments::Live<'_>,
@@ -114,6 +124,9 @@ impl Run<'_> {
         let mut uncopied = found.lacking;
         uncopied.retain(|id| found.quarantined.binary_search(id).is_err());
         if !found.on_demand {
+            // After a load, everything counts as lacking until a copier has looked.
+            let present = among(self.bucket, uncopied.clone()).await;
+            uncopied.retain(|id| present.binary_search(id).is_err());
             uncopied = self.at_source(&source, uncopied).await;
         }
         live.retain(|it| uncopied.binary_search(&it.id).is_err());
@@ -144,13 +157,7 @@ impl Run<'_> {
                 return Vec::new();
             }
         };
-        let bucket = &bucket;
-        let each = futures::stream::iter(ids).map(|id| async move {
-            let found = bucket.get_tail(&SegmentId(id).object_name(), 1).await;
-            found.is_ok().then_some(id)
-        });
-        let found = each.buffered(LOOKS).filter_map(std::future::ready);
-        found.collect().await
+        among(&bucket, ids).await
     }
 
     /// The lengths of those objects of one directory that are among the ascending `live`.
