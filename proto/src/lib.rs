@@ -76,6 +76,16 @@ impl v1::Attr {
 }
 
 impl v1::MirrorOf {
+    /// The META-URL of the volume at the source. After a handover, `source` names the volume too.
+    #[doc(hidden)]
+    pub fn source_url(&self) -> String {
+        let place = self.source.rsplit("://").next().unwrap_or_default();
+        if place.trim_end_matches('/').contains('/') {
+            return self.source.clone();
+        }
+        format!("{}/{}", self.source, self.volume)
+    }
+
     /// Whether the volume was written here and handed over to [`v1::MirrorOf::source`]. Nodes of earlier releases do not note
     /// that; but what is loaded from a source always has a slot there.
     pub fn was_handed_over(&self) -> bool {

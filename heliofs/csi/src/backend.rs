@@ -69,8 +69,8 @@ impl Backend {
         match &self.volume.mirror {
             Some(mirror) if mirror.drill => Some(format!("{name} is a read-only drill copy")),
             Some(mirror) => Some(format!(
-                "{name} is a read-only mirror of {}/{}",
-                mirror.source, mirror.volume
+                "{name} is a read-only mirror of {}",
+                mirror.source_url()
             )),
             None => (!fenced.is_empty()).then(|| format!("{name} is read-only: {fenced}")),
         }
@@ -146,9 +146,9 @@ impl Backend {
             }
         };
         Err(Status::not_found(format!(
-            "{missing}, which is a mirror of {}/{} ({progress}); create the directory at the \
+            "{missing}, which is a mirror of {} ({progress}); create the directory at the \
              source, or wait for the mirror",
-            mirror.source, mirror.volume
+            mirror.source_url()
         )))
     }
 }

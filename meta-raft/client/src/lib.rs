@@ -36,6 +36,8 @@ pub use cluster::{Cluster, ClusterOptions};
 pub use error::{AttachError, ClientError, ClusterError, ErrorKind};
 pub use meta_transport::{Dial, Refusal};
 pub use mirror::{ReplayHold, VolumeCopy};
+#[doc(hidden)]
+pub use regions::current;
 pub use regions::{Region, newest};
 #[doc(hidden)]
 pub use session::FlushRequest;

@@ -190,10 +190,24 @@ fn pick(
 ///
 /// Errors: none answers.
 pub async fn newest(regions: &[Region]) -> Result<usize, AttachError> {
+    choose(regions, false).await
+}
+
+/// Like [`newest`], but it also fails if none says that it writes the volume, and one that may do so
+/// has not told. The others may be far behind that one.
+#[doc(hidden)]
+pub async fn current(regions: &[Region]) -> Result<usize, AttachError> {
+    choose(regions, true).await
+}
+
+async fn choose(regions: &[Region], needs_writer: bool) -> Result<usize, AttachError> {
     match regions.len() {
         1 => Ok(0),
         _ => {
             let found = look_at_all(regions).await;
+            if needs_writer && let Some(error) = set::missing_writer(&found) {
+                return Err(error.clone().into());
+            }
             log_silent(regions, &found);
             pick(regions, found, Reign::default()).map(|(index, _)| index)
         }

@@ -108,10 +108,9 @@ pub async fn configure(
         super::lookup::not_demoted(&volume)?;
         let name = &volume.name;
         let why = format!("volume `{name}` is a mirror: its settings are changed at the source");
-        return Err(Error::new(why).with_kind(ErrorKind::ReadOnly).hint(format!(
-            "run the command at {}/{}",
-            mirror.source, mirror.volume
-        )));
+        return Err(Error::new(why)
+            .with_kind(ErrorKind::ReadOnly)
+            .hint(format!("run the command at {}", mirror.source_url())));
     }
     let fence = options.fence.resolve(volume.fence.as_ref())?;
     if fence.is_some() || options.fence.is_none() {

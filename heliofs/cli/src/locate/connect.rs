@@ -127,10 +127,23 @@ impl Access {
 
     /// The cluster that `word` stands for. Of several, it is the one that writes the volume.
     pub(crate) fn connect(&self, word: &str) -> Outcome<Connected> {
+        self.connect_by(word, Resolved::target)
+    }
+
+    /// The same, with the choice of [`Resolved::surviving_target`].
+    pub(crate) fn connect_to_survivor(&self, word: &str) -> Outcome<Connected> {
+        self.connect_by(word, Resolved::surviving_target)
+    }
+
+    fn connect_by(
+        &self,
+        word: &str,
+        choose: fn(&Resolved, Option<&str>) -> Outcome<Target>,
+    ) -> Outcome<Connected> {
         let resolved = self.resolve(word)?;
         let mut all = resolved.connect_all()?;
         if all.len() > 1 {
-            let Target { url, cluster, .. } = resolved.target(None)?;
+            let Target { url, cluster, .. } = choose(&resolved, None)?;
             return Ok(Connected { url, cluster });
         }
         Ok(all.remove(0))
@@ -155,9 +168,9 @@ impl Access {
         self.resolve(word)?.target(name)
     }
 
-    /// As [`Access::connect`]; if a volume is named, the meta store that keeps it.
+    /// As [`Access::connect_to_survivor`]; if a volume is named, the meta store that keeps it.
     pub(crate) fn connect_for(&self, url: &str, name: Option<&str>) -> Outcome<Connected> {
-        let mut connected = self.connect(url)?;
+        let mut connected = self.connect_to_survivor(url)?;
         if let Some(name) = name.or(connected.url.volume.as_deref()) {
             let found = wait(locate(&connected.cluster, name));
             if let Some(store) = found {
@@ -202,12 +215,38 @@ impl Resolved {
     }
 
     /// The volume in the meta store that writes it in the highest epoch. Waits for the clusters.
+    /// A mirror or a former source never stands in for a cluster that does not respond.
     pub(crate) fn target(&self, name: Option<&str>) -> Outcome<Target> {
+        self.choose(name, async |regions| {
+            meta_client::current(regions).await.map_err(|error| {
+                let is_silent = matches!(error, meta_client::AttachError::Cluster(_));
+                let failure = Failure::from(error);
+                if is_silent {
+                    return failure.hint("to use a certain region, name only its META-URL");
+                }
+                failure
+            })
+        })
+    }
+
+    /// Like [`Resolved::target`], for commands that report or repair the loss of a region.
+    pub(crate) fn surviving_target(&self, name: Option<&str>) -> Outcome<Target> {
+        self.choose(
+            name,
+            async |regions| Ok(meta_client::newest(regions).await?),
+        )
+    }
+
+    fn choose(
+        &self,
+        name: Option<&str>,
+        index: impl AsyncFn(&[Region]) -> Outcome<usize>,
+    ) -> Outcome<Target> {
         let all = self.targets(name)?;
         wait(async {
             let mut all = join_all(all.into_iter().map(Target::located)).await;
             let regions: Vec<Region> = all.iter().map(Target::region).collect();
-            Ok(all.swap_remove(meta_client::newest(&regions).await?))
+            Ok(all.swap_remove(index(&regions).await?))
         })
     }
 }

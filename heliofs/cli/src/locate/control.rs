@@ -16,6 +16,8 @@ use fuse_client::Mounted;
 use fuse_client::fs::warmup;
 use futures::{FutureExt, StreamExt};
 use heliofs_proto::ids::Ino;
+use meta_client::Region;
+use meta_client::url::MetaUrl;
 use nix::sys::socket::{getsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
@@ -57,6 +59,8 @@ pub(crate) enum Question {
     Root,
     /// Which inode of the volume is mounted? Unlike its path, that does not depend on a token.
     RootInode,
+    /// In which cluster is its session? It may have discovered that one after a promotion.
+    Region,
     /// Hand the mount to a new worker.
     Upgrade(UpgradeRequest),
     /// What has the mount lost, at or below this inode or anywhere? `clear` also forgets it.
@@ -158,6 +162,9 @@ pub(crate) struct Answer {
     /// To [`Question::RootInode`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root_inode: Option<u64>,
+    /// To [`Question::Region`]: a META-URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) region: Option<String>,
     /// To [`Question::Losses`], unless the cluster does not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) losses: Option<Vec<Loss>>,
@@ -308,6 +315,7 @@ async fn answer(
     reader.read_line(&mut line).await?;
     let (mut counted, mut root, mut root_inode) = (None, None, None);
     let (mut losses, mut warmed, mut is_mounted) = (None, None, None);
+    let mut region = None;
     let missing = match serde_json::from_str(&line)? {
         Question::Store {
             within_ms,
@@ -379,6 +387,12 @@ async fn answer(
             }));
             Vec::new()
         }
+        Question::Region => {
+            let Region { cluster, volume } = mounted.fs().session().region();
+            let (peers, volume) = (cluster.peers(), Some(volume));
+            region = Some(MetaUrl { peers, volume }.to_string());
+            Vec::new()
+        }
         Question::CanWarmUp => Vec::new(),
         Question::IsMounted => {
             is_mounted = Some(mounted.unmounted().now_or_never().is_none());
@@ -397,6 +411,7 @@ async fn answer(
     let answer = Answer {
         missing: missing.collect(),
         counts: counted,
+        region,
         root,
         root_inode,
         losses,
@@ -419,7 +434,9 @@ pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
         Question::Root | Question::RootInode | Question::Losses { .. } => NAMED_WITHIN,
         Question::Upgrade(request) => Duration::from_millis(request.within_ms) + UPGRADED_WITHIN,
         Question::Warmup { .. } | Question::Replicate { .. } | Question::CanWarmUp => WARMED_WITHIN,
-        Question::GiveUp { .. } | Question::Counts | Question::IsMounted => ANSWERED_WITHIN,
+        Question::GiveUp { .. } | Question::Counts | Question::IsMounted | Question::Region => {
+            ANSWERED_WITHIN
+        }
     };
     let mut stream = UnixStream::connect(note.socket())?;
     let mut bytes_max = u64::MAX;

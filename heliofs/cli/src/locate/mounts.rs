@@ -10,6 +10,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use heliofs_proto::ids::Ino;
+use meta_client::url::{MetaUrl, parse_list, show_list};
 use serde::{Deserialize, Serialize};
 
 use self::local::{Links, Local};
@@ -236,6 +237,24 @@ impl MountNote {
             Err(error) if control::takes_none(&error) || control::is_no_answer(&error) => Ok(None),
             Err(error) => Err(error).while_("ask the mount which directory it shows"),
         }
+    }
+
+    /// Its META-URLs, and that of a cluster to which it has followed the volume since it started.
+    pub(crate) fn current_url(&self) -> Outcome<String> {
+        let region = match control::ask(self, Question::Region) {
+            Ok(answer) => answer.region,
+            Err(error) if control::takes_none(&error) || control::is_no_answer(&error) => None,
+            Err(error) => return Err(error).while_("ask the mount which cluster it uses"),
+        };
+        let Some(region) = region else {
+            return Ok(self.url.clone());
+        };
+        let (mut known, current): (_, MetaUrl) = (parse_list(&self.url)?, region.parse()?);
+        let mut peers = known.iter().flat_map(|it| &it.peers);
+        if !peers.any(|it| current.peers.contains(it)) {
+            known.push(current);
+        }
+        Ok(show_list(&known))
     }
 
     /// Whether `pid` is known to mean nothing, or another process, here.

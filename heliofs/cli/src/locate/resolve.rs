@@ -107,7 +107,7 @@ pub(super) fn of_mount(note: &MountNote, given: &Access, intent: Intent) -> Outc
         }
     };
     Ok(Resolved {
-        url: note.url.clone(),
+        url: note.current_url()?,
         access: given
             .or_file(note.token_file.clone())
             .or_ca(note.tls_ca.clone()),

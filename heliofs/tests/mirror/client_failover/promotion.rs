@@ -65,6 +65,10 @@ fn gateways_mounts_and_workers_follow_a_planned_promotion_and_the_fail_back() {
 
     site.promote(&site.b, &[]);
     all_work("promoted");
+    let point = mount.path.to_str().unwrap();
+    let mut command = std::process::Command::new(crate::HELIOFS);
+    let position = crate::support::cluster::run(command.args(["mirror", "token", point]));
+    assert!(position.success().out.starts_with("1:"));
     site.rejoin();
     // Only the worker can have done this: all other clients use `b`.
     wait_complete(&site.b, &site.a, VOLUME);
@@ -263,6 +267,10 @@ fn neither_a_recovery_nor_a_mount_that_needs_the_source_begins_at_the_mirror() {
         token,
     ]);
     late.failure(1, "no metadata node responded");
+    let stale = site
+        .b
+        .run(&["mirror", "token", &site.both(), "--token-file", token]);
+    stale.failure(1, "name only its META-URL");
     site.a.start_node(0);
     file.sync_all().unwrap();
     let other = site.mount(&url(&site.a), &[]);

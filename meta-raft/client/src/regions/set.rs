@@ -250,7 +250,7 @@ fn leads<E>(reports: &[Result<Standing, E>]) -> Vec<(usize, &Standing)> {
 }
 
 /// If no region says that it writes the volume: why one that may do so has not told.
-fn missing_writer(reports: &Reports) -> Option<&ClusterError> {
+pub(super) fn missing_writer(reports: &Reports) -> Option<&ClusterError> {
     let (_, best) = greatest(reports)?;
     let has_told = |error: &&ClusterError| {
         matches!(error, ClusterError::NotFound(_) | ClusterError::Invalid(_))

@@ -169,10 +169,7 @@ pub(crate) fn written_here(volume: &Volume) -> Result<()> {
             volume.name
         ))
         .with_kind(ErrorKind::ReadOnly)
-        .hint(format!(
-            "run the command at {}/{}",
-            mirror.source, mirror.volume
-        ))),
+        .hint(format!("run the command at {}", mirror.source_url()))),
     }
 }
 

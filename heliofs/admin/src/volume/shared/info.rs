@@ -146,7 +146,7 @@ fn read_only_because(volume: &Volume) -> String {
     match &volume.mirror {
         Some(mirror) if mirror.drill => "it is a drill copy".to_owned(),
         Some(mirror) if volume.fenced.is_empty() => {
-            format!("it is written at {}/{}", mirror.source, mirror.volume)
+            format!("it is written at {}", mirror.source_url())
         }
         _ => volume.fenced.clone(),
     }

@@ -57,7 +57,7 @@ pub(crate) fn not_a_mirror(volume: &Volume) -> Result<()> {
     ))
     .with_kind(ErrorKind::ReadOnly)
     .hint(format!(
-        "run the command at the source: {}/{}",
-        mirror.source, mirror.volume
+        "run the command at the source: {}",
+        mirror.source_url()
     )))
 }

@@ -97,7 +97,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         false => print_promoted(promoted),
     };
     crate::locate::resolve::require_whole(&options.url)?;
-    let connected = options.access.connect(&options.url)?;
+    let connected = options.access.connect_to_survivor(&options.url)?;
     if options.name.is_none() && connected.url.volume.is_none() {
         if options.dry_run {
             let reports = dry_run::all(&connected.cluster, &connected.url, &settings).await?;
@@ -113,7 +113,8 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     }
     let target = options
         .access
-        .target(&options.url, options.name.as_deref())?;
+        .resolve(&options.url)?
+        .surviving_target(options.name.as_deref())?;
     if options.dry_run {
         let report = dry_run::one(&target, &settings).await?;
         if json {

@@ -77,7 +77,10 @@ fn show_copies(status: &Mirror) -> String {
 
 /// What the bucket lacks, one line each.
 async fn missing(at: At, json: bool) -> Outcome {
-    let target = at.access.target(&at.url, at.name.as_deref())?;
+    let target = at
+        .access
+        .resolve(&at.url)?
+        .surviving_target(at.name.as_deref())?;
     let mut all = Vec::new();
     let listed = status::missing(&target, |object| {
         if json {

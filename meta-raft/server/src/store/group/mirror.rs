@@ -203,8 +203,8 @@ impl<'e> Group<'_, 'e> {
                     false => "is a mirror of",
                 };
                 return Err(invalid(format!(
-                    "the volume {who} {}/{}, so this cluster cannot hand it over",
-                    mirror.source, mirror.volume
+                    "the volume {who} {}, so this cluster cannot hand it over",
+                    mirror.source_url()
                 )));
             }
             // It is not written here: that is all that is asked for.
