@@ -78,6 +78,13 @@ fn an_image_keeps_edited_settings_and_takes_no_other_host_s_file() {
     let install = |file: &str| heliofs(folder, &format!("init node {file} --root image"));
     install("west.token").failure(2, "not a complete .node");
     heliofs(folder, "init mount west-a.node /photos --root image").failure(2, "for a node");
+    for (cache, why) in [
+        ("cache", "absolute path"),
+        ("/photos/cache", "below the mount point"),
+    ] {
+        let line = format!("init fstab helio://a/v /photos -o cache-dir={cache} --root image");
+        heliofs(folder, &line).failure(2, why);
+    }
 
     install("west-a.node --listen 0.0.0.0").success();
     let settings = fs::read_to_string(etc.join("node.toml")).unwrap();

@@ -495,3 +495,23 @@ exec setpriv --bounding-set -dac_override,-dac_read_search "$@" mnt --cache-size
         assert!(ran.err.contains(words), "{}", ran.err);
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_recovers_although_its_launcher_ignores_the_end_of_children() {
+    let cluster = super::vanishing::without_expiry(1);
+    let mount = Mount::wrapped(&["env", "--ignore-signal=CHLD"], &cluster, "vol", &[]);
+    mount.crash_worker();
+    fs::write(mount.join("later"), "works").unwrap();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_runs_although_its_output_cannot_be_written() {
+    let cluster = super::vanishing::without_expiry(1);
+    let full = ["sh", "-c", "exec \"$@\" >/dev/full", "sh"];
+    let mount = Mount::wrapped(&full, &cluster, "vol", &[]);
+    mount.process.wait_for_line("cannot write to standard output");
+    fs::write(mount.join("file"), "works").unwrap();
+    mount.unmount();
+}

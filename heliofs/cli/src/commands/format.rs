@@ -135,13 +135,7 @@ impl Options {
                 );
             }
             (Storage::File, None) => {
-                if let Some(remote) = peers.iter().find(|it| !is_on_this_machine(it)) {
-                    let why = format!("a volume at the remote node {remote} needs --bucket");
-                    return Err(Failure::usage(why).hint(
-                        "name a bucket that all nodes and clients can reach; the default is a \
-                         directory on this machine",
-                    ));
-                }
+                require_local(peers)?;
                 let buckets = directories::data_home()?.join("buckets");
                 buckets.to_string_lossy().into_owned()
             }
@@ -182,13 +176,31 @@ impl Options {
     }
 }
 
-/// Whether `peer` resolves to an address of this machine, which only such an address can be bound to.
+/// Whether `peer` resolves to an address of this machine. Only that is its own source address.
+/// Connecting a UDP socket sends nothing.
 fn is_on_this_machine(peer: &str) -> bool {
     let mut addresses = peer.to_socket_addrs().into_iter().flatten();
-    addresses.any(|mut address| {
-        address.set_port(0);
-        UdpSocket::bind(address).is_ok()
+    addresses.any(|address| {
+        let any = if address.is_ipv4() {
+            "0.0.0.0:0"
+        } else {
+            "[::]:0"
+        };
+        let source = UdpSocket::bind(any).and_then(|it| it.connect(address).and(it.local_addr()));
+        source.is_ok_and(|it| it.ip().is_loopback() || it.ip() == address.ip())
     })
+}
+
+/// The default bucket is a directory on this machine.
+fn require_local(peers: &[String]) -> Outcome {
+    let Some(remote) = peers.iter().find(|it| !is_on_this_machine(it)) else {
+        return Ok(());
+    };
+    let why = format!("a volume at the remote node {remote} needs --bucket");
+    Err(Failure::usage(why).hint(
+        "name a bucket that all nodes and clients can reach; the default is a directory on this \
+         machine",
+    ))
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
@@ -197,6 +209,11 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     // A wrong name is reported before any missing credential.
     format::check_name(&target.volume)?;
     let wanted = options.to_format(&target.cluster.peers())?;
+    if options.bucket.is_none() && options.block_store.is_none() {
+        // The URL may name only the member that is local.
+        target.cluster.find_peers().await?;
+        require_local(&target.cluster.peers())?;
+    }
     let created = format::format(&target, &wanted, &Bars { json }).await?;
     if json {
         return print_result(&created);

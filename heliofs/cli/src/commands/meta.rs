@@ -314,11 +314,11 @@ async fn serve(
             .spawn_boxed(formation.run(context.cancel.clone()));
     }
     if json {
-        output::line(json!({
+        output::ready(json!({
             "ready": { "node": id.0, "listen": address.to_string(), "metrics": metrics.map(|m| m.to_string()) }
-        }))?;
+        }));
     } else {
-        output::line(format_args!("ready: node {id} at {address}"))?;
+        output::ready(format_args!("ready: node {id} at {address}"));
     }
     ready();
     let ended = tokio::select! {

@@ -85,6 +85,25 @@ impl Options {
         &self.serving.settings
     }
 
+    /// Whether the mount has `--writeback`.
+    pub(crate) fn stages(&self) -> bool {
+        self.settings().deferral.writeback
+    }
+
+    /// Rejects a cache that the mount would cover, and then fill with copies of itself.
+    pub(crate) fn check_caches(&self, mount_point: &Path) -> Outcome {
+        for cache in &self.settings().config.cache_dirs {
+            if absolute(cache.clone())?.starts_with(mount_point) {
+                let why = format!(
+                    "the cache directory {} is below the mount point",
+                    cache.display()
+                );
+                return Err(Failure::usage(why).hint("set --cache-dir to a place on a local disk"));
+            }
+        }
+        Ok(())
+    }
+
     /// Why the mount runs without a keeper, which is also why it cannot be upgraded.
     fn without_keeper(&self) -> Option<&'static str> {
         if self.settings().at.is_some() {
@@ -208,6 +227,7 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
         None => options.targets()?,
     };
     let mount_point = check_mount_point(options.mount_point(), options.from_fstab)?;
+    options.check_caches(&mount_point)?;
     if options.settings().background && !child {
         let place = match &options.settings().at {
             Some(at) => past::child_arguments(&options, at)?,
@@ -398,10 +418,11 @@ fn announce(volume: &str, fs: &fuse_client::Fs, note: &MountNote, json: bool) ->
     }
     tracing::info!(mount_point = %note.mount_point.display(), "mounted");
     match (background::is_child(), json) {
-        (true, _) => background::ready(&ready),
-        (false, true) => output::line(&ready),
-        (false, false) => output::line(show_ready(&ready)),
+        (true, _) => return background::ready(&ready),
+        (false, true) => output::ready(&ready),
+        (false, false) => output::ready(show_ready(&ready)),
     }
+    Ok(())
 }
 
 /// Waits until all of the clusters have leaders, for so long at most: after a power cut the first that answers may be one that another

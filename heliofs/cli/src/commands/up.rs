@@ -67,7 +67,8 @@ pub(crate) fn run(options: &Options, json: bool, verbose: u8) -> Outcome {
     std::fs::create_dir_all(&data_dir).while_(format_args!("create {}", data_dir.display()))?;
     let log_file = data_dir.join("heliofs.log");
     log::start(Role::Service, verbose, Some(&log_file))?;
-    let created = !options.mount.exists();
+    // A dead mount gives another error, and the new one replaces it.
+    let created = matches!(options.mount.try_exists(), Ok(false));
     if created {
         std::fs::create_dir_all(&options.mount)
             .while_(format_args!("create {}", options.mount.display()))?;

@@ -26,6 +26,8 @@ impl Stop {
     pub(crate) fn catch() -> Outcome<Self> {
         // In the background nobody hangs up: scripts that rotate logs send it.
         let ignored = background::is_child() || ignores_hangups();
+        // A launcher may have set SIGCHLD to be ignored, and nobody could then wait for a child.
+        drop(signal(SignalKind::child()).while_("catch SIGCHLD")?);
         let hangup = signal(SignalKind::hangup()).while_("catch SIGHUP")?;
         Ok(Self {
             hangup: (!ignored).then_some(hangup),

@@ -44,15 +44,23 @@ pub(crate) fn line(text: impl Display) -> Outcome {
     written(writeln!(out, "{}", Lines(&text)).and_then(|()| out.flush()))
 }
 
+/// A service's line to standard output. A full disk or a closed pipe there does not end it.
+pub(crate) fn ready(text: impl Display) {
+    let (mut out, text) = (io::stdout().lock(), text.to_string());
+    if let Err(error) = writeln!(out, "{}", Lines(&text)).and_then(|()| out.flush()) {
+        tracing::warn!(%error, "cannot write to standard output");
+    }
+}
+
 /// One line to standard error.
 pub(crate) fn note(text: impl Display) {
     prompt(format_args!("{text}\n"));
 }
 
 /// Text to standard error, without a line feed after it.
-#[expect(clippy::print_stderr, reason = "the one place that may")]
 pub(crate) fn prompt(text: impl Display) {
-    eprint!("{}", Lines(&text.to_string()));
+    // Nothing is left to report a failure to.
+    write!(io::stderr(), "{}", Lines(&text.to_string())).ok();
 }
 
 /// Empties the terminal at standard output.

@@ -1,5 +1,7 @@
 //! `heliofs init fstab`: the line that mounts a volume at boot.
 
+use std::path::Path;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
@@ -71,6 +73,18 @@ impl Entry {
                 url.require_volume()?;
             }
         }
+        let options = self.options.iter().flat_map(|it| it.split(','));
+        let mut caches = options.filter_map(|it| it.strip_prefix("cache-dir="));
+        if let Some(relative) = caches.find(|it| !it.starts_with('/')) {
+            // The next mount would not find the staged data.
+            let why = format!("`{relative}` depends on the directory in which the mount starts");
+            return Err(Failure::usage(why).hint("give cache-dir an absolute path"));
+        }
+        self.parse()?.check_caches(self.directory.as_ref())
+    }
+
+    /// The command that the entry stands for.
+    pub(super) fn parse(&self) -> Outcome<crate::commands::mount::Options> {
         let options = self.options.join(",");
         let typed = [
             "heliofs",
@@ -81,7 +95,7 @@ impl Entry {
             &options,
         ];
         match Cli::try_parse_from(typed).map(|cli| cli.command) {
-            Ok(Command::Mount(mut mount)) => mount.take_options(&[]),
+            Ok(Command::Mount(mut mount)) => mount.take_options(&[]).map(|()| mount),
             _ => Err(Failure::usage(format!(
                 "`{options}` is not a valid mount option"
             ))),
@@ -183,14 +197,14 @@ fn fields(line: &str) -> impl Iterator<Item = &str> {
 
 /// Errors: a line of another type that mounts something at the same place.
 fn merge(before: &[u8], line: &str) -> Result<Merged, String> {
-    let place = fields(line).nth(1);
+    let place = fields(line).nth(1).map(Path::new);
     let (mut text, mut replaced) = (Vec::new(), Vec::new());
     for old in before.split_inclusive(|byte| *byte == b'\n') {
         let shown = String::from_utf8_lossy(old);
         let shown = shown.trim_ascii();
         let fields: Vec<&str> = fields(shown).collect();
         let is_comment = shown.starts_with('#');
-        if is_comment || fields.get(1).map(|it| directory_of(it)) != place {
+        if is_comment || fields.get(1).map(Path::new) != place {
             text.extend_from_slice(old);
             continue;
         }
@@ -249,6 +263,13 @@ mod tests {
             String::from_utf8(merged.text).unwrap(),
             merged.replaced.len(),
         )
+    }
+
+    #[test]
+    fn another_spelling_of_the_mount_point_is_the_same_entry() {
+        for place in ["/photos/", "//photos", "/./photos/."] {
+            assert_eq!(merged(&LINE.replace("/photos", place)).1, 1, "{place}");
+        }
     }
 
     #[test]

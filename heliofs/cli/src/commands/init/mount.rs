@@ -60,8 +60,13 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
         format!("token-file={token_file}"),
         format!("tls-ca={ca_file}"),
     ];
+    let given = fstab::Entry {
+        url: client.url.clone(),
+        directory: directory.clone(),
+        options: [&mount_options[..], &options.options].concat(),
+    };
     let mut urls = vec![client.url];
-    if !options.options.iter().any(|it| it == "writeback") {
+    if !given.parse()?.stages() {
         urls.extend(client.others);
         // After a power cut, this host may be back before the nodes of its region.
         mount_options.extend((urls.len() > 1).then(|| "needs-source".to_owned()));

@@ -145,7 +145,11 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         outcome = watching => outcome,
         signal = signals.wait() => {
             tracing::info!(signal, "stopping");
-            Ok(0)
+            if options.once {
+                Err(Failure::new(format!("interrupted by {signal} before everything was copied")))
+            } else {
+                Ok(0)
+            }
         }
     };
     stop.cancel();
