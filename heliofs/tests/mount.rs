@@ -23,6 +23,7 @@ mod mappings;
 mod migration;
 mod million;
 mod options;
+mod owners;
 mod page_cache;
 mod path_coherence;
 mod posix;

@@ -4,6 +4,7 @@
 //! - `leasing`: requests the read lease of a directory in which programs create names
 //! - `open_ahead`: requests the read leases of listed files before they are opened
 //! - [`attr`]: getattr, setattr; `atime`: access times; [`xattr`]: extended attributes and ACLs
+//! - `owner`: rejects a former owner whom the kernel has let through
 //! - `publish`: commits data before its name; `sync`: `fsync` of a directory, and `syncfs`
 
 mod atime;
@@ -13,6 +14,7 @@ mod keep;
 mod leasing;
 pub mod namespace;
 mod open_ahead;
+mod owner;
 mod publish;
 mod removed;
 pub(crate) mod sync;

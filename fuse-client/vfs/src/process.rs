@@ -22,10 +22,28 @@ fn status_line(thread: u32, field: &str) -> Option<String> {
     Some(line.to_owned())
 }
 
+const CAP_DAC_OVERRIDE: u32 = 1;
+const CAP_FOWNER: u32 = 3;
+
+fn has_capability(thread: u32, capability: u32) -> Option<bool> {
+    let effective = u64::from_str_radix(status_line(thread, "CapEff:")?.trim(), 16).ok()?;
+    Some(effective & (1 << capability) != 0)
+}
+
 /// Whether a thread has CAP_DAC_OVERRIDE.
 pub(crate) fn overrides_permissions(thread: u32) -> Option<bool> {
-    let effective = u64::from_str_radix(status_line(thread, "CapEff:")?.trim(), 16).ok()?;
-    Some(effective & 0b10 != 0)
+    has_capability(thread, CAP_DAC_OVERRIDE)
+}
+
+/// Whether a thread is known to have CAP_FOWNER in a user namespace that maps `owner`.
+pub(crate) fn overrides_owner(thread: u32, owner: u32) -> bool {
+    let maps_owner = |line: &str| {
+        let numbers: Vec<u64> = line.split_whitespace().flat_map(str::parse).collect();
+        matches!(numbers[..], [_, first, count] if (first..first + count).contains(&owner.into()))
+    };
+    has_capability(thread, CAP_FOWNER) == Some(true)
+        && std::fs::read_to_string(format!("/proc/{thread}/uid_map"))
+            .is_ok_and(|map| map.lines().any(maps_owner))
 }
 
 /// The supplementary groups of a thread.

@@ -140,6 +140,7 @@ impl AttrChange {
             mtime: self.mtime.map(SetTime::to_wire),
             kill_suidgid: self.kill_suidgid,
             keep_ctime: self.keep_ctime,
+            as_owner: false,
         }
     }
 }

@@ -115,6 +115,7 @@ fn mutations(file: Ino) -> Vec<Op> {
         Op::RemoveXattr(v1::RemoveXattr {
             ino: file.0,
             name: "user.x".into(),
+            as_owner: false,
         }),
         Op::Commit(v1::Commit {
             files: vec![v1::FileCommit {

@@ -349,6 +349,14 @@ impl<V: View> Txn<V> {
         self.touched.push(Touched::Entry { parent, name });
     }
 
+    /// Rejects a change that a mount has allowed `as_owner`, if the caller no longer is that.
+    pub(crate) fn check_owner(&self, inode: &InodeRecord, as_owner: bool) -> Result<(), FsError> {
+        if as_owner && self.has(Feature::OwnerChecks) && inode.uid != self.caller.uid {
+            return Err(FsError::NotPermitted);
+        }
+        Ok(())
+    }
+
     /// Refuses (`READ_ONLY`) to change what belongs to a snapshot, unless the caller makes or removes snapshots, or is the system.
     pub(crate) fn changeable(&self, inode: &InodeRecord) -> Result<(), FsError> {
         // Any command may add to a keeper, behind the back of one that has read it.

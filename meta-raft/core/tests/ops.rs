@@ -10,6 +10,7 @@ mod inline;
 mod listing;
 mod mounts;
 mod objects;
+mod owners;
 mod quota;
 mod random;
 mod remove_tree;

@@ -227,6 +227,7 @@ fn changes(inside: (u64, u64), outside: (u64, u64)) -> Vec<Op> {
         Op::RemoveXattr(v1::RemoveXattr {
             ino: hidden,
             name: "user.secret".into(),
+            as_owner: false,
         }),
         Op::Batch(v1::Batch {
             id: 0,

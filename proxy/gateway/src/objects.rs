@@ -341,7 +341,11 @@ impl Objects {
     async fn set_xattr(&self, ino: Ino, name: &str, value: Bytes) -> Result<(), Error> {
         let (ino, name) = (ino.0, Bytes::from(format!("user.{name}")));
         let op = match value.is_empty() {
-            true => Op::RemoveXattr(v1::RemoveXattr { ino, name }),
+            true => Op::RemoveXattr(v1::RemoveXattr {
+                ino,
+                name,
+                as_owner: false,
+            }),
             false => Op::SetXattr(v1::SetXattr {
                 ino,
                 name,

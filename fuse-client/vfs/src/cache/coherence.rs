@@ -387,6 +387,14 @@ impl Coherence {
         self.dentries.removed.release(ino);
     }
 
+    /// The owner that the kernel has for the inode of `attr`, if the mount knows it.
+    pub(crate) fn owner_in_kernel(&self, attr: &v1::Attr) -> Option<u32> {
+        if attr.kind() == v1::FileKind::File {
+            return self.views.get(attr.ino)?.access.map(|(_, uid, _)| uid);
+        }
+        self.dentries.lock().attr(attr.ino).map(|it| it.uid)
+    }
+
     /// Whether another mount took a name of `ino` away by which the kernel may still open it.
     pub fn lost_name(&self, ino: u64) -> bool {
         let since = self.unnamed.lock().peek(&ino).copied();

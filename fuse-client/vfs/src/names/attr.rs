@@ -10,6 +10,7 @@ use heliofs_proto::v1::command::Op;
 use meta_client::{ClientError, Session};
 
 use super::Names;
+use super::owner::needs_owner;
 use super::xattr::{CAPABILITY, is_outsider};
 use crate::cancel;
 use crate::context::Changed;
@@ -97,6 +98,10 @@ impl Names {
     ) -> BoxFuture<'_, FsResult<Entry>> {
         Box::pin(async move {
             self.cx.writable()?;
+            let op = v1::SetAttr {
+                as_owner: needs_owner(&change) && self.check_owner(ino, caller).await?,
+                ..change.to_wire(ino)
+            };
             if self.keeps_changes(ino) {
                 return self.set_removed_attr(ino, &change);
             }
@@ -116,7 +121,7 @@ impl Names {
             let inode = self.cx.coherence.inodes.get(ino);
             let concerns_data = change.size.is_some() || change.mtime.is_some();
             let Some(inode) = inode.as_ref().filter(|_| concerns_data) else {
-                let changed = match self.propose_attr(ino, &change, caller).await {
+                let changed = match self.propose_attr(op, caller).await {
                     // An update of the access time runs in the background, perhaps after the FORGET.
                     Err(Errno::STALE) if !change.keep_ctime => {
                         return self.set_removed_attr(ino, &change);
@@ -162,7 +167,7 @@ impl Names {
             }
             inode.state().data.truncating(change.size);
             let truncating = scopeguard::guard((), |()| inode.state().data.truncating(None));
-            let changed = self.propose_attr(ino, &change, caller).await?;
+            let changed = self.propose_attr(op, caller).await?;
             self.forget_opened(&changed, &change, Some(inode));
             let attr = changed.reply.attr.ok_or(Errno::IO)?;
             {
@@ -227,19 +232,14 @@ impl Names {
         }
     }
 
-    async fn propose_attr(
-        &self,
-        ino: u64,
-        change: &AttrChange,
-        caller: Caller,
-    ) -> FsResult<Changed> {
+    async fn propose_attr(&self, change: v1::SetAttr, caller: Caller) -> FsResult<Changed> {
+        let ino = change.ino;
         if change.size.is_some() {
             self.data.storage.sync_removed(ino).await?;
             // The caller may have been killed while its open waited for another host's data.
             cancel::check()?;
         }
-        let op = Op::SetAttr(change.to_wire(ino));
-        let changed = self.outbox.mutate(caller, op).await?;
+        let changed = self.outbox.mutate(caller, Op::SetAttr(change)).await?;
         if change.mode.is_some() {
             // An ACL follows the mode.
             self.cx.coherence.cache.xattrs_changed(ino, changed.at);
@@ -262,7 +262,7 @@ impl Names {
                 kill_suidgid: true,
                 ..AttrChange::default()
             };
-            self.propose_attr(inode.ino, &change, caller).await?;
+            self.propose_attr(change.to_wire(inode.ino), caller).await?;
             self.cx.coherence.tell_attr(inode.ino);
         }
         if kill_suidgid {
@@ -293,7 +293,7 @@ impl Names {
                 mode: Some(attr.mode & 0o1777),
                 ..AttrChange::default()
             };
-            Box::pin(self.propose_attr(ino, &change, caller)).await?;
+            Box::pin(self.propose_attr(change.to_wire(ino), caller)).await?;
             self.cx.coherence.tell_attr(ino);
         }
         Ok(())

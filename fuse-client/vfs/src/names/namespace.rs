@@ -226,6 +226,7 @@ impl Names {
     ) -> FsResult<()> {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
+        self.check_sticky((parent, &name), caller).await?;
         let op = v1::Unlink {
             parent,
             name: name.clone(),
@@ -266,6 +267,9 @@ impl Names {
             let name = Bytes::copy_from_slice(check_name(name)?);
             let new_name = Bytes::copy_from_slice(check_name(new_name)?);
             let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
+            for name in [from, to] {
+                self.check_sticky(name, caller).await?;
+            }
             let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
             let rename = v1::Rename {
                 parent,

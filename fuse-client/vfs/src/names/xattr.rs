@@ -31,6 +31,10 @@ pub struct SetXattrHow {
     pub kill_setgid: bool,
 }
 
+fn is_acl(name: &[u8]) -> bool {
+    matches!(name, ACL_ACCESS | ACL_DEFAULT)
+}
+
 /// Whether attributes with these flags can have the extended attribute `name`. The kernel asks for capabilities and ACLs at
 /// every other operation, so that an answer without a round trip matters.
 fn may_have(flags: u32, name: &[u8]) -> bool {
@@ -161,6 +165,7 @@ impl Names {
         if value.len() > XATTR_VALUE_BYTES_MAX {
             return Err(FsError::TooBig.into());
         }
+        let as_owner = is_acl(name) && self.check_owner(ino, caller).await?;
         if name == ACL_ACCESS {
             if let Some(permissions) = only_permissions(&value)
                 && self.set_acl_as_mode(ino, permissions, how, caller).await?
@@ -185,6 +190,7 @@ impl Names {
             create_only: how.create_only,
             replace_only: how.replace_only,
             kill_setgid: how.kill_setgid,
+            as_owner,
         });
         let changed = match self.outbox.mutate(caller, op).await {
             Err(Errno::STALE) => return self.set_removed_xattr(ino, name, value, how),
@@ -198,6 +204,7 @@ impl Names {
     }
 
     pub(crate) async fn remove_xattr(&self, ino: u64, name: &[u8], caller: Caller) -> FsResult<()> {
+        let as_owner = is_acl(name) && self.check_owner(ino, caller).await?;
         if self.keeps_changes(ino) {
             return self.remove_removed_xattr(ino, name);
         }
@@ -207,6 +214,7 @@ impl Names {
         let op = Op::RemoveXattr(v1::RemoveXattr {
             ino,
             name: Bytes::copy_from_slice(name),
+            as_owner,
         });
         let changed = match self.outbox.mutate(caller, op).await {
             Err(Errno::STALE) => return self.remove_removed_xattr(ino, name),

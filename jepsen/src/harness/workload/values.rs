@@ -113,6 +113,7 @@ fn use_register(client: &mut Client, ino: Ino, op: Register) -> Result<Register,
             let remove = Op::RemoveXattr(v1::RemoveXattr {
                 ino: ino.0,
                 name: name(key),
+                as_owner: false,
             });
             let removed = client.ask(true, async |session| session.mutate(caller(), remove).await);
             Register::Remove {

@@ -194,7 +194,7 @@ pub(crate) fn plain_directory<V: View>(
     mode: u32,
 ) -> OpResult<Ino> {
     let mut dir = dir::live_directory(txn, parent)?;
-    // `trash::keeps` has found room for it.
+    // `trash::keeps` has allowed it.
     let ino = new_ino(txn, txn.has(Feature::DelegationTerms))?;
     let inode = InodeRecord {
         kind: FileKind::Directory,

@@ -142,6 +142,7 @@ fn describe<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
         let remove = v1::RemoveXattr {
             ino: ino.0,
             name: name.clone(),
+            as_owner: false,
         };
         match xattr::remove(txn, &remove) {
             Ok(_) | Err(OpError::Refused(FsError::NoAttribute)) => {}

@@ -19,6 +19,13 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
     if !is_chmod_of_snapshots(txn, &inode, op) {
         txn.changeable(&inode)?;
     }
+    txn.check_owner(&inode, op.as_owner)?;
+    if let Some(uid) = op.uid
+        && inode.parent == Ino::ROOT
+        && inode.is_directory()
+    {
+        super::trash::protect_owner(txn, ino, uid)?;
+    }
     change(txn, ino, &mut inode, op)?;
     txn.put_inode(ino, &inode)?;
     Ok(v1::Reply {

@@ -47,10 +47,22 @@ pub(crate) fn protect<V: View>(txn: &mut Txn<V>, parent: Ino, name: &[u8]) -> Op
     Ok(())
 }
 
+/// Rejects giving the trash to the user `uid`, as `chown -R` would. It [`keeps`] nothing then.
+pub(crate) fn protect_owner<V: View>(txn: &mut Txn<V>, ino: Ino, uid: u32) -> OpResult<()> {
+    if uid != 0
+        && txn.has(Feature::LastingTrash)
+        && txn.settings()?.trash_days > 0
+        && txn.entry(Ino::ROOT, NAME)?.is_some_and(|it| it.ino == ino)
+    {
+        return Err(FsError::NotPermitted.into());
+    }
+    Ok(())
+}
+
 /// Whether what loses its last name in `parent` goes to the trash.
 ///
-/// Not what is in the trash already, nor what is in an enclosure, which it can't leave; and not when there is no room for the
-/// directories that it needs: removing must work in a full volume.
+/// Not what is in the trash already, nor what is in an enclosure, which it can't leave. Removing must work in a full volume, so
+/// the trash's directories may exceed the inode limit. Before that feature, nothing is kept without room for them.
 pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
     let settings = txn.settings()?;
     if settings.trash_days == 0 {
@@ -67,7 +79,7 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
         true => settings.inodes_max != 0 && used > settings.inodes_max,
         false => reserve::exceeds(txn, None, Resource::Inodes, used, settings.inodes_max)?,
     };
-    if is_full {
+    if is_full && !txn.has(Feature::LastingTrash) {
         return Ok(false);
     }
     let Some(entry) = txn.entry(Ino::ROOT, NAME)? else {

@@ -21,6 +21,7 @@ pub(crate) fn set<V: View>(txn: &mut Txn<V>, op: &v1::SetXattr) -> OpResult {
     let ino = Ino(op.ino);
     let mut inode = txn.inode(ino)?;
     txn.changeable(&inode)?;
+    txn.check_owner(&inode, op.as_owner)?;
     check_name(&inode, &op.name)?;
     if op.value.len() > XATTR_VALUE_BYTES_MAX {
         return Err(FsError::TooBig.into());
@@ -47,6 +48,7 @@ pub(crate) fn remove<V: View>(txn: &mut Txn<V>, op: &v1::RemoveXattr) -> OpResul
     let ino = Ino(op.ino);
     let mut inode = txn.inode(ino)?;
     txn.changeable(&inode)?;
+    txn.check_owner(&inode, op.as_owner)?;
     check_name(&inode, &op.name)?;
     if !txn.exists(&keys::xattr(txn.volume, ino, &op.name))? {
         return Err(FsError::NoAttribute.into());

@@ -368,6 +368,7 @@ impl Volume {
                 mtime: words.time("mtime")?,
                 kill_suidgid: words.flag("kill"),
                 keep_ctime: words.flag("read"),
+                as_owner: false,
             }),
             "setxattr" => Op::SetXattr(v1::SetXattr {
                 ino: self.ino(words.get(1)?)?,
@@ -376,10 +377,12 @@ impl Volume {
                 create_only: words.flag("create-only"),
                 replace_only: words.flag("replace-only"),
                 kill_setgid: words.flag("kill"),
+                as_owner: false,
             }),
             "rmxattr" => Op::RemoveXattr(v1::RemoveXattr {
                 ino: self.ino(words.get(1)?)?,
                 name: value(words.get(2)?)?,
+                as_owner: false,
             }),
             "write" => {
                 let inline_bytes = value(words.get(3)?)?;

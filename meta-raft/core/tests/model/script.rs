@@ -444,6 +444,7 @@ impl Writer {
             Step::RemoveXattr(node, index) => Op::RemoveXattr(v1::RemoveXattr {
                 ino: self.any(reference, *node),
                 name: xattr_name(*index),
+                as_owner: false,
             }),
             Step::Write(files, flags) => self.write(reference, files, *flags),
             Step::Shred(node, offset) => {

@@ -42,6 +42,7 @@ fn attributes_of_an_inode_are_bounded_in_number() {
     let remove = Op::RemoveXattr(v1::RemoveXattr {
         ino: ROOT,
         name: "user.7".into(),
+        as_owner: false,
     });
     volume.run(remove).unwrap();
     volume.run(set_xattr(ROOT, "user.more", "v")).unwrap();

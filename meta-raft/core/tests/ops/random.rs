@@ -40,8 +40,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (some(), 0..3u8).prop_map(|(ino, which)| Op::RemoveXattr(v1::RemoveXattr {
             ino,
             name: ["system.posix_acl_default", "system.posix_acl_access", "security.capability"]
-                [usize::from(which)].into(),
-        })),
+                [usize::from(which)].into(), as_owner: false })),
         1 => some().prop_map(|ino| set_xattr(ino, "security.capability", "cap")),
     ]
 }

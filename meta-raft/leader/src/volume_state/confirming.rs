@@ -36,7 +36,11 @@ impl Outdates {
             }
             Some(
                 Op::SetXattr(v1::SetXattr { ino, name, .. })
-                | Op::RemoveXattr(v1::RemoveXattr { ino, name }),
+                | Op::RemoveXattr(v1::RemoveXattr {
+                    ino,
+                    name,
+                    as_owner: false,
+                }),
             ) if name.starts_with(b"system.posix_acl_") => {
                 Self::Known(vec![Cached::Permissions(*ino)])
             }

@@ -112,6 +112,7 @@ impl Target<'_> {
                 let remove = Op::RemoveXattr(v1::RemoveXattr {
                     ino: made.ino,
                     name: Bytes::from_static(name),
+                    as_owner: false,
                 });
                 match self.change(remove).await {
                     Ok(_) | Err(ClientError::Verdict(FsError::NoAttribute)) => {}

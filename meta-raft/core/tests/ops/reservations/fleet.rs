@@ -105,7 +105,11 @@ fn large_attributes_count_against_quotas_until_they_or_their_file_are_gone() {
         let large = |ino, name: &'static str| set_xattr(ino, name, vec![7_u8; 60_000]);
         let remove = |ino, name: &'static str| {
             let name = name.into();
-            Op::RemoveXattr(v1::RemoveXattr { ino, name })
+            Op::RemoveXattr(v1::RemoveXattr {
+                ino,
+                name,
+                as_owner: false,
+            })
         };
         for name in ["user.1", "user.2"] {
             assert_eq!(place.send(0, large(team, name)).error(), FsError::None);
