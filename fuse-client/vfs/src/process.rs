@@ -22,6 +22,7 @@ fn status_line(thread: u32, field: &str) -> Option<String> {
     Some(line.to_owned())
 }
 
+const CAP_CHOWN: u32 = 0;
 const CAP_DAC_OVERRIDE: u32 = 1;
 const CAP_FOWNER: u32 = 3;
 
@@ -35,13 +36,14 @@ pub(crate) fn overrides_permissions(thread: u32) -> Option<bool> {
     has_capability(thread, CAP_DAC_OVERRIDE)
 }
 
-/// Whether a thread is known to have CAP_FOWNER in a user namespace that maps `owner`.
+/// Whether a thread is known to have CAP_FOWNER or CAP_CHOWN in a user namespace that maps `owner`.
 pub(crate) fn overrides_owner(thread: u32, owner: u32) -> bool {
     let maps_owner = |line: &str| {
         let numbers: Vec<u64> = line.split_whitespace().flat_map(str::parse).collect();
         matches!(numbers[..], [_, first, count] if (first..first + count).contains(&owner.into()))
     };
-    has_capability(thread, CAP_FOWNER) == Some(true)
+    let has = |capability: u32| has_capability(thread, capability) == Some(true);
+    (has(CAP_FOWNER) || has(CAP_CHOWN))
         && std::fs::read_to_string(format!("/proc/{thread}/uid_map"))
             .is_ok_and(|map| map.lines().any(maps_owner))
 }

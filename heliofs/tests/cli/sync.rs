@@ -133,7 +133,8 @@ fn an_update_finds_a_change_in_the_second_of_the_last_upload() {
     let uploaded = fs::metadata(back.join("step")).unwrap().modified();
     write(&tree, "step", b"2");
     let file = fs::File::open(tree.join("step")).unwrap();
-    file.set_modified(uploaded.unwrap()).unwrap();
+    file.set_modified(uploaded.unwrap() + Duration::from_micros(1))
+        .unwrap();
     assert_eq!(
         counts(&summary(&[&from, &bucket, "--update"])),
         [1, 1, 0, 0]

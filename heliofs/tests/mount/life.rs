@@ -511,7 +511,9 @@ fn a_mount_runs_although_its_output_cannot_be_written() {
     let cluster = super::vanishing::without_expiry(1);
     let full = ["sh", "-c", "exec \"$@\" >/dev/full", "sh"];
     let mount = Mount::wrapped(&full, &cluster, "vol", &[]);
-    mount.process.wait_for_line("cannot write to standard output");
+    mount
+        .process
+        .wait_for_line("cannot write to standard output");
     fs::write(mount.join("file"), "works").unwrap();
     mount.unmount();
 }

@@ -58,12 +58,21 @@ async fn a_rename_ignores_linked_files_elsewhere_and_fails_if_one_inside_does_no
     let mut mover = cluster.attach_as(|it| it.asks_again = true).await;
     let logs = attr_of(&writer.mutate(create(1, "logs", FileKind::Directory)).await);
     let log = attr_of(&writer.mutate(create(logs.ino, "log", FileKind::File)).await);
+    let copy = attr_of(&writer.mutate(create(1, "copy", FileKind::Directory)).await);
     let link = v1::Link {
         ino: log.ino,
-        parent: logs.ino,
+        parent: copy.ino,
         name: "again".into(),
     };
     attr_of(&writer.mutate(Op::Link(link)).await);
+    // The file still records this directory as its parent.
+    writer.mutate(unlink(copy.ino, "again")).await;
+    let rmdir = v1::Unlink {
+        parent: 1,
+        name: "copy".into(),
+        directory: true,
+    };
+    writer.mutate(Op::Unlink(rmdir)).await;
     mover.mutate(create(1, "out", FileKind::Directory)).await;
     let id = mover.begin_mutate(rename()).await;
     let response = mover.response(id).await;

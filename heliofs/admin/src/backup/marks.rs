@@ -98,9 +98,10 @@ async fn flush_and_mark(
     });
     target.cluster.change_backup(&target.volume, mark).await?;
     if let Some(keeper) = keeper
-        && keeper.pin().await?.is_none()
+        && let ended @ (Ok(None) | Err(_)) = keeper.pin().await
     {
         unmark(target, name).await?;
+        ended?;
         return Err(Error::new("the leader changed while the mark was made")
             .with_kind(ErrorKind::Unavailable)
             .hint("run the command again"));

@@ -83,7 +83,10 @@ impl Copier {
         };
         let Some(tree) = self.destination.tree() else {
             // An object has the second of its upload, in which the source may have changed again.
-            let may_be_older = rules.update && compare_seconds(ours, theirs).is_eq();
+            // A file with exactly that time was downloaded from it.
+            let may_be_older = rules.update
+                && compare_seconds(ours, theirs).is_eq()
+                && ours.modified != theirs.modified;
             return match rules.decide(pair) {
                 Step::Skip if may_be_older && !rules.ignore_existing => Step::Check,
                 step => step,

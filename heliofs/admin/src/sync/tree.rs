@@ -226,10 +226,6 @@ impl Tree {
             Err(error) if is_absent(&error) => return Ok(None),
             target => target?,
         };
-        // With another name, the data outlasts the deletion.
-        if target.nlink > 1 {
-            return Ok(None);
-        }
         for link in self.links.to(target.identity()) {
             if self.find(&link).await?.is_some() {
                 return Ok(Some(link));

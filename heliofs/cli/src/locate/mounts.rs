@@ -244,6 +244,8 @@ impl MountNote {
         let region = match control::ask(self, Question::Region) {
             Ok(answer) => answer.region,
             Err(error) if control::takes_none(&error) || control::is_no_answer(&error) => None,
+            // Commands must work while the mount hangs.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             Err(error) => return Err(error).while_("ask the mount which cluster it uses"),
         };
         let Some(region) = region else {

@@ -189,6 +189,23 @@ pub(crate) struct Delegation {
     pub stands: bool,
 }
 
+/// Whether `directory` exists, and is `top` or below it.
+fn leads_up_to(
+    view: &impl View,
+    volume: VolumeId,
+    mut directory: u64,
+    top: u64,
+) -> Result<bool, Corruption> {
+    let mut path = HashSet::new();
+    while directory != top && directory != Ino::ROOT.0 && path.insert(directory) {
+        match found(query::get_attr(view, volume, Ino(directory)))? {
+            Some(attr) => directory = attr.parent,
+            None => return Ok(false),
+        }
+    }
+    Ok(directory == top)
+}
+
 /// A file, and a session that may write it.
 pub(crate) struct Written {
     pub ino: u64,
@@ -229,7 +246,7 @@ impl VolumeSessions {
                     below.push(Written {
                         ino,
                         session,
-                        has_parent_inside: trees.has_directory(view, attr.parent)?,
+                        has_parent_inside: leads_up_to(view, self.id, attr.parent, top)?,
                     });
                 }
                 Ok::<_, Corruption>(())

@@ -36,11 +36,7 @@ impl Outdates {
             }
             Some(
                 Op::SetXattr(v1::SetXattr { ino, name, .. })
-                | Op::RemoveXattr(v1::RemoveXattr {
-                    ino,
-                    name,
-                    as_owner: false,
-                }),
+                | Op::RemoveXattr(v1::RemoveXattr { ino, name, .. }),
             ) if name.starts_with(b"system.posix_acl_") => {
                 Self::Known(vec![Cached::Permissions(*ino)])
             }
