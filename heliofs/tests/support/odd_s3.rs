@@ -517,7 +517,7 @@ pub fn serve(respond: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static
                     let (status, body) = respond(&request);
                     let length = body.len();
                     let response = format!(
-                        "HTTP/1.1 {status} Status\r\nContent-Length: {length}\r\n\
+                        "HTTP/1.1 {status} Status\r\nContent-Length: {length}\r\nETag: \"any\"\r\n\
                          x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n\r\n{body}"
                     );
                     client.write_all(response.as_bytes())?;
