@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use heliofs_proto::feature::Feature;
-use heliofs_proto::v1::{self, FsError, change_backup_request::Change};
+use heliofs_proto::v1::{self, change_backup_request::Change};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
-use meta_client::{ClientError, Session};
 
 use super::state::{BackupInfo, Mark, has_problem, is_on, is_written, no_backup, wait_for};
 use super::time::check_mark_name;
 use crate::progress::Progress;
-use crate::volume::guard;
-use crate::volume::unstored::{self, Keeper};
+use crate::volume::{guard, unstored};
 
 /// Data on a proxy with writeback delays the backup by up to a minute.
 const UPLOAD_MAX: Duration = Duration::from_secs(90);
@@ -42,7 +39,6 @@ pub async fn mark(target: &Target, name: Option<&str>, progress: &dyn Progress) 
     if !is_on(&status) {
         return Err(no_backup(target));
     }
-    let is_writable = !status.mirror;
     if BackupInfo::from(status)
         .marks
         .iter()
@@ -52,10 +48,16 @@ pub async fn mark(target: &Target, name: Option<&str>, progress: &dyn Progress) 
             .with_kind(ErrorKind::AlreadyExists)
             .hint("choose another name, or remove it with `heliofs backup rm --mark`"));
     }
-    let session = target.session(!is_writable).await?;
-    let marked = flush_and_mark(target, &session, (&name, is_writable), progress).await;
+    let session = target.session(true).await?;
+    let stored = unstored::store_all(&session, |what| progress.note(&what)).await;
     session.detach().await;
-    marked?;
+    stored?;
+    let mark = Change::Mark(v1::Moment {
+        name: name.clone(),
+        nonce: rand::random(),
+        ..v1::Moment::default()
+    });
+    target.cluster.change_backup(&target.volume, mark).await?;
     let is_uploaded =
         |status: &v1::BackupStatus| status.progress.iter().any(|it| it.marks.contains(&name));
     let has_ended = |status: &v1::BackupStatus| is_uploaded(status) || has_problem(status);
@@ -70,43 +72,6 @@ pub async fn mark(target: &Target, name: Option<&str>, progress: &dyn Progress) 
             .with_kind(ErrorKind::Unavailable)
             .hint("it can be restored once `heliofs backup list` shows it")
     })
-}
-
-/// Staging pauses meanwhile. A file could otherwise be ahead of a log that was synced before it.
-async fn flush_and_mark(
-    target: &Target,
-    session: &Session,
-    (name, is_writable): (&str, bool),
-    progress: &dyn Progress,
-) -> Result<()> {
-    let say = |what: String| progress.note(&what);
-    unstored::store_all(session, say).await?;
-    let mut keeper = None;
-    if is_writable && session.settings().has(Feature::PinnedViews) {
-        match Keeper::create(session).await {
-            // It must be possible to mark a full volume before it is cleaned up.
-            Err(ClientError::Verdict(FsError::NoSpace | FsError::QuotaExceeded)) => progress.note(
-                "no inode is free, so the mark may lack the latest synced writes of mounts with --writeback",
-            ),
-            created => keeper.insert(created?).pause_staging(0, say).await?,
-        }
-    }
-    let mark = Change::Mark(v1::Moment {
-        name: name.to_owned(),
-        nonce: rand::random(),
-        ..v1::Moment::default()
-    });
-    target.cluster.change_backup(&target.volume, mark).await?;
-    if let Some(keeper) = keeper
-        && let ended @ (Ok(None) | Err(_)) = keeper.pin().await
-    {
-        unmark(target, name).await?;
-        ended?;
-        return Err(Error::new("the leader changed while the mark was made")
-            .with_kind(ErrorKind::Unavailable)
-            .hint("run the command again"));
-    }
-    Ok(())
 }
 
 /// Removes a mark. Its moment can still be restored by its time.

@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::cluster::HELIOFS;
-use crate::support::{BACKUP, Cluster, Mount, Process, Ran, scratch, wait_for};
+use crate::support::{Cluster, Mount, Process, scratch, wait_for};
 
-/// Runs the command that `command_for` gives for each of some names, while a database stages its log
-/// and commits its data. Returns the names.
-fn beside_a_database(cluster: &Cluster, command_for: impl Fn(&str) -> Ran) -> Vec<String> {
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
     let cache = scratch();
     let url = cluster.volume_url("vol");
     let writer = Mount::at(
@@ -34,7 +36,7 @@ fn beside_a_database(cluster: &Cluster, command_for: impl Fn(&str) -> Ran) -> Ve
     transact(1);
     let (stop, names) = (
         AtomicBool::new(false),
-        Vec::from_iter((0..10).map(|it| format!("moment-{it}"))),
+        Vec::from_iter((0..10).map(|it| it.to_string())),
     );
     let results = std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -42,48 +44,20 @@ fn beside_a_database(cluster: &Cluster, command_for: impl Fn(&str) -> Ran) -> Ve
                 .take_while(|_| !stop.load(Ordering::Relaxed))
                 .for_each(transact)
         });
-        let results = Vec::from_iter(names.iter().map(|name| command_for(name)));
+        let create =
+            |name: &String| cluster.run(&["snapshot", "create", &url, "/db", "--name", name]);
+        let results = Vec::from_iter(names.iter().map(create));
         stop.store(true, Ordering::Relaxed);
         results
     });
-    for result in results {
-        result.success();
-    }
-    names
-}
-
-fn assert_log_is_not_behind(database: &Path) {
-    let [log, data] = ["log", "data"].map(|file| {
-        let bytes = fs::read(database.join(file)).unwrap();
-        u64::from_be_bytes(*bytes.first_chunk().unwrap())
-    });
-    assert!((data..=data + 1).contains(&log), "log {log}, data {data}");
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file("vol", &[]);
-    let url = cluster.volume_url("vol");
-    let create = |name: &str| cluster.run(&["snapshot", "create", &url, "/db", "--name", name]);
-    let names = beside_a_database(&cluster, create);
     let reader = cluster.mount("vol");
-    for name in names {
-        assert_log_is_not_behind(&reader.join(format!(".snapshots/{name}")));
-    }
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn no_mark_has_data_that_is_ahead_of_its_staged_log() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file("vol", &[BACKUP]);
-    let url = cluster.volume_url("vol");
-    let mark = |name: &str| cluster.run(&["backup", "mark", &url, name]);
-    for name in beside_a_database(&cluster, mark) {
-        let past = Mount::of(&cluster, "vol", &["--at", &name, "--cache-size", "0"]);
-        assert_log_is_not_behind(&past.join("db"));
+    for (name, result) in names.iter().zip(results) {
+        result.success();
+        let [log, data] = ["log", "data"].map(|file| {
+            let bytes = fs::read(reader.join(format!(".snapshots/{name}/{file}"))).unwrap();
+            u64::from_be_bytes(*bytes.first_chunk().unwrap())
+        });
+        assert!((data..=data + 1).contains(&log), "log {log}, data {data}");
     }
 }
 
