@@ -211,8 +211,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let wanted = options.to_format(&target.cluster.peers())?;
     if options.bucket.is_none() && options.block_store.is_none() {
         // The URL may name only the member that is local.
-        target.cluster.find_peers().await?;
-        require_local(&target.cluster.peers())?;
+        let members = target.cluster.status().await?.nodes.into_iter();
+        require_local(&members.map(|it| it.address).collect::<Vec<_>>())?;
     }
     let created = format::format(&target, &wanted, &Bars { json }).await?;
     if json {
