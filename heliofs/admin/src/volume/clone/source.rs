@@ -13,7 +13,7 @@ use heliofs_proto::v1::{self, Attr, FsError};
 use heliofs_sdk::internal::VolumePath;
 use meta_client::{ClientError, Session};
 
-use crate::volume::unstored::{Keeper, unexpected};
+use crate::volume::unstored;
 
 /// Entries and extents in one response.
 const ENTRIES: u32 = 1024;
@@ -25,7 +25,6 @@ type Result<T> = std::result::Result<T, ClientError>;
 pub(crate) struct Source<'a> {
     pub(super) session: &'a Session,
     view: Option<View>,
-    _keeper: Option<Keeper<'a>>,
     is_lost: AtomicBool,
 }
 
@@ -49,13 +48,16 @@ macro_rules! read {
     };
 }
 
+pub(super) fn unexpected() -> ClientError {
+    ClientError::Invalid("the cluster sent an unexpected response".to_owned())
+}
+
 impl<'a> Source<'a> {
     /// The volume as it is at each read.
     pub(super) fn live(session: &'a Session) -> Self {
         Self {
             session,
             view: None,
-            _keeper: None,
             is_lost: AtomicBool::new(false),
         }
     }
@@ -71,16 +73,36 @@ impl<'a> Source<'a> {
         if feature_version < Feature::PinnedViews.version() || session.welcome().directory != 0 {
             return Ok(Some(Self::live(session)));
         }
-        let keeper = Keeper::create(session).await?;
-        keeper.pause_staging(top, say).await?;
-        Ok(keeper.pin().await?.map(|seq| Self {
-            view: Some(View {
-                keeper: keeper.ino,
-                seq,
-            }),
-            _keeper: Some(keeper),
-            ..Self::live(session)
-        }))
+        let caller = v1::Caller {
+            pid: std::process::id(),
+            snapshot: true,
+            ..v1::Caller::default()
+        };
+        let create = v1::Create {
+            parent: Ino::ROOT.0,
+            kind: v1::FileKind::File as i32,
+            exclusive: true,
+            unnamed: true,
+            keeps_segments: true,
+            ..v1::Create::default()
+        };
+        let created = session.create_open(caller, create).await?;
+        let keeper = created.attr.ok_or_else(unexpected)?.ino;
+        // From here on, an error closes the keeper.
+        let mut source = Self::live(session);
+        let view = source.view.insert(View { keeper, seq: 0 });
+        unstored::pause_staging(session, (top, keeper), say).await?;
+        let pin = Ask::PinView(v1::PinView {
+            ino: keeper,
+            ends_pause: true,
+        });
+        match session.maintain(pin).await {
+            Ok(Answer::Pinned(position)) => view.seq = position.seq,
+            Ok(_) => return Err(unexpected().into()),
+            Err(ClientError::Verdict(FsError::Changed)) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(Some(source))
     }
 
     /// The file that keeps the view's segments, for as long as this copy runs.
@@ -208,5 +230,13 @@ impl<'a> Source<'a> {
             let page = self.session.get_extents(Ino(ino), offset, length, EXTENTS);
             page.await?.0
         }))
+    }
+}
+
+impl Drop for Source<'_> {
+    fn drop(&mut self) {
+        if let Some(view) = self.view {
+            self.session.release(Ino(view.keeper));
+        }
     }
 }

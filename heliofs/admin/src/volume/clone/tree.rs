@@ -21,12 +21,11 @@ use tokio::sync::Semaphore;
 
 use super::Cloned;
 use super::cloner::Kind;
-use super::source::Source;
+use super::source::{Source, unexpected};
 use super::target::Target;
 use super::walk::{Job, Outcome, Pair, Walk};
 use crate::progress::Stage;
 use crate::volume::snapshot::access::Top;
-use crate::volume::unstored::unexpected;
 
 /// How often one name of a live source may be replaced while it is being copied.
 const REPLACED_MAX: usize = 100;

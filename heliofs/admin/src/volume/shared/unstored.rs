@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
 use heliofs_sdk::internal::VolumePath;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -46,63 +45,14 @@ pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result
     store(session, (0, 0), say).await
 }
 
-pub(crate) fn unexpected() -> ClientError {
-    ClientError::Invalid("the cluster sent an unexpected response".to_owned())
-}
-
-/// An unnamed file that pauses staging, and then keeps the segments of a pinned view. Both end when
-/// it is dropped.
-pub(crate) struct Keeper<'a> {
-    session: &'a Session,
-    pub ino: u64,
-}
-
-impl<'a> Keeper<'a> {
-    /// It needs `Feature::PinnedViews`, and a token for the whole volume.
-    pub(crate) async fn create(session: &'a Session) -> Result<Self, ClientError> {
-        let caller = v1::Caller {
-            pid: std::process::id(),
-            snapshot: true,
-            ..v1::Caller::default()
-        };
-        let create = v1::Create {
-            parent: Ino::ROOT.0,
-            kind: v1::FileKind::File as i32,
-            exclusive: true,
-            unnamed: true,
-            keeps_segments: true,
-            ..v1::Create::default()
-        };
-        let created = session.create_open(caller, create).await?;
-        let ino = created.attr.ok_or_else(unexpected)?.ino;
-        Ok(Self { session, ino })
-    }
-
-    /// Waits until no mount has staged data below the inode `below`. None stages any more until
-    /// [`Self::pin`].
-    pub(crate) async fn pause_staging(&self, below: u64, say: impl Fn(String)) -> Result<()> {
-        store(self.session, (below, self.ino), say).await
-    }
-
-    /// Pins the records, and returns their seq. `None`: the pause has ended early, with its leader.
-    pub(crate) async fn pin(&self) -> Result<Option<u64>, ClientError> {
-        let pin = Ask::PinView(v1::PinView {
-            ino: self.ino,
-            ends_pause: true,
-        });
-        match self.session.maintain(pin).await {
-            Ok(Answer::Pinned(position)) => Ok(Some(position.seq)),
-            Ok(_) => Err(unexpected()),
-            Err(ClientError::Verdict(FsError::Changed)) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-}
-
-impl Drop for Keeper<'_> {
-    fn drop(&mut self) {
-        self.session.release(Ino(self.ino));
-    }
+/// Waits until no mount has staged data below the inode `below`. None stages any more until the view
+/// of `keeper` is pinned.
+pub(crate) async fn pause_staging(
+    session: &Session,
+    (below, keeper): (u64, u64),
+    say: impl Fn(String),
+) -> Result<()> {
+    store(session, (below, keeper), say).await
 }
 
 /// Like [`store_all`], but only for the mounts that may hold something back below `path`.
