@@ -7,7 +7,7 @@
 mod abandoned;
 mod access_log;
 mod arguments;
-mod capabilities;
+pub(crate) mod capabilities;
 mod dispatch;
 mod gate;
 mod interrupts;
@@ -603,10 +603,6 @@ impl Filesystem for Adapter {
         let arguments = format_args!("{ino},{},{offset}", data.len());
         let mut asked = self.asked(request, Op::Write, arguments);
         let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        // What the kernel writes back from mapped pages has its place already.
-        let append = flags.0 & libc::O_APPEND != 0
-            && !is_mapped
-            && self.fs.refresher().may_be_append(ino.0, offset);
         let kernel = self.fs.kernel_side();
         // The crashed process may have appended this data already.
         let is_in_doubt = asked.origin.is_resent() && flags.0 & libc::O_APPEND != 0;
@@ -624,6 +620,10 @@ impl Filesystem for Adapter {
                 return reply.error(reply::errno(error));
             }
         };
+        // What the kernel writes back from mapped pages has its place already.
+        let append = flags.0 & libc::O_APPEND != 0
+            && !is_mapped
+            && (self.fs.refresher()).may_be_append(&file.inode, offset, request.pid());
         let is_synchronous = flags.0 & libc::O_DSYNC != 0;
         if is_synchronous {
             file.note_synchronous_write();

@@ -65,6 +65,7 @@ features! {
     18 FormerLocations "Promoted mirrors that [recover compacted data](mirrors.md#small-writes-and-compaction) from their replica bucket"
     18 SharedFiles "Snapshots that [share unchanged files](volumes.md#snapshots-and-clones)"
     18 OwnerChecks "A `chmod` that fails if another host has just changed the owner"
+    18 MirrorHolds "Holds of dumps at a mirror that outlast a reload"
     18 LastingTrash "A trash that outlasts `chown` and the inode limit"
 }
 

@@ -9,6 +9,19 @@ impl MirrorSlot {
         epoch: 65_535,
         seq: u64::MAX,
     };
+
+    /// Whether it is the slot of `dump --hold`.
+    #[doc(hidden)]
+    pub fn is_hold(&self) -> bool {
+        self.applied == Some(Self::HAS_ALL_LOG)
+    }
+
+    /// Whether it is a hold from before a load, which has emptied the deletion queue.
+    #[doc(hidden)]
+    pub fn needs_unqueued(&self) -> bool {
+        let [began, oldest] = [self.began, self.oldest].map(|it| it.map(Position::from));
+        self.is_hold() && began > oldest
+    }
 }
 
 impl Moment {

@@ -90,6 +90,15 @@ def test_a_tree_goes_there_and_back(client, tree, bucket, tmp_path):
     assert sums(MOUNT / bucket) == {}
 
 
+def test_swift_does_not_take_an_empty_file_for_one_that_a_mount_has_written(bucket, tmp_path):
+    written, local = MOUNT / bucket / "file", tmp_path / "file"
+    for command, expected in ("download", b"content"), ("upload", b""):
+        written.write_bytes(b"content")
+        local.write_bytes(b"")
+        run(f"{SWIFT} {command} --skip-identical $B file", tmp_path, bucket)
+        assert written.read_bytes() == local.read_bytes() == expected
+
+
 @pytest.mark.parametrize("secure", [True, False])
 def test_a_tree_goes_there_and_back_with_minio(secure, tree, bucket, tmp_path):
     client = minio.Minio(HOST, ACCESS, SECRET, secure=secure)

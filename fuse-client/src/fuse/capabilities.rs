@@ -8,10 +8,10 @@ const REQUEST_BYTES_MAX: u32 = 1 << 20;
 /// Requests that the kernel may have under way on its own account. Reads that wait for a bucket
 /// share this queue with the releases and mapped pages of all files, so it is far longer than
 /// read-ahead needs. Each request keeps up to 1 MiB of pages locked.
-const BACKGROUND_MAX: u16 = 1024;
+pub(crate) const BACKGROUND_MAX: u16 = 1024;
 
 /// From this many of them on, the kernel reads ahead only for a program that waits.
-const CONGESTED_FROM: u16 = 96;
+pub(crate) const CONGESTED_FROM: u16 = 96;
 
 /// The protocol version that defines FUSE_HAS_SYNCFS. The kernel offers it only to a mount with
 /// CAP_SYS_ADMIN in the initial user namespace.

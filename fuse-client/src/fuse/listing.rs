@@ -103,7 +103,7 @@ pub(super) fn entries(mut reply: ReplyDirectoryPlus, directory: u64) -> impl Rep
                 };
                 let mut lifetime = fs.kernel_lifetime(entry, Some((directory, &listed.name)));
                 if !fs.refresher().screen(&entry.attr, Recipient::Unlocked) {
-                    // The lookup refreshes the owner.
+                    // The lookup refreshes the owner and the link count.
                     lifetime = Duration::ZERO;
                 }
                 let name = OsStr::from_bytes(&listed.name);

@@ -11,6 +11,7 @@ use nix::sys::stat::Mode;
 use heliofs_proto::mount_table::MountInfo;
 
 use super::table::mounted_at;
+use crate::fuse::capabilities::{BACKGROUND_MAX, CONGESTED_FROM};
 
 /// What is mounted at a place, whichever process serves it.
 #[derive(Debug)]
@@ -32,6 +33,22 @@ impl Connection {
         mounted_at(&self.0.mount_point).is_some_and(|now| now.device == self.0.device)
     }
 
+    /// Writes to one of the connection's files in the `fusectl` file system.
+    fn control(&self, name: &str, value: u16) -> io::Result<()> {
+        let minor = self.0.device.rsplit(':').next().unwrap_or_default();
+        let path = format!("/sys/fs/fuse/connections/{minor}/{name}");
+        std::fs::write(path, value.to_string())
+    }
+
+    /// Gives an inherited connection the queue that this release asks for when it mounts.
+    pub(super) fn lengthen_queue(&self) {
+        let lengthened = (self.control("max_background", BACKGROUND_MAX))
+            .and_then(|()| self.control("congestion_threshold", CONGESTED_FROM));
+        if let Err(error) = lengthened {
+            tracing::debug!(%error, "the kernel's queue keeps its length");
+        }
+    }
+
     /// Whoever waits for the mount gets an error, and the mount stays where it is and answers `ENOTCONN`. Nothing is done if
     /// something else is there by now, or nothing.
     ///
@@ -40,9 +57,7 @@ impl Connection {
         if !self.is_there() {
             return Ok(());
         }
-        let minor = self.0.device.rsplit(':').next().unwrap_or_default();
-        let control = format!("/sys/fs/fuse/connections/{minor}/abort");
-        match std::fs::write(control, "1") {
+        match self.control("abort", 1) {
             // That file system is not mounted everywhere.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             done => return done,

@@ -142,6 +142,9 @@ impl Connected {
                 let session = channel.session(adapter, &config);
                 let session = session.map_err(|error| refused(&mount_point, "take over", error))?;
                 let connection = Connection::of(&mount_point).filter(|it| it.device() == device);
+                if let Some(connection) = &connection {
+                    connection.lengthen_queue();
+                }
                 (channel, session, connection)
             }
             None => {

@@ -396,6 +396,9 @@ impl Fs {
         if synced.is_ok() {
             // An interrupted call has not looked for losses, so it must not succeed.
             cancel::check()?;
+            if file.is_writable {
+                Box::pin(self.kernel.data.regain_delegation(&file.inode)).await;
+            }
         }
         synced.and_then(|()| {
             self.cx

@@ -3,6 +3,7 @@
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
+use std::time::{Duration, Instant};
 
 /// The numbers in one line of proc_pid_status(5).
 fn status(thread: u32, field: &str) -> Option<Vec<u32>> {
@@ -10,16 +11,43 @@ fn status(thread: u32, field: &str) -> Option<Vec<u32>> {
     line.split_whitespace().map(|it| it.parse().ok()).collect()
 }
 
-fn status_line(thread: u32, field: &str) -> Option<String> {
+fn read(thread: u32, file: &str) -> Option<String> {
     // In the /proc of another PID namespace, the number is some other thread's.
     if std::fs::read_link("/proc/self").ok()?.to_str()? != std::process::id().to_string() {
         return None;
     }
-    // The program's name, which is part of the file, need not be UTF-8.
-    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
+    // The program's name, which is part of `status`, need not be UTF-8.
+    let bytes = std::fs::read(format!("/proc/{thread}/{file}")).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn status_line(thread: u32, field: &str) -> Option<String> {
+    let status = read(thread, "status")?;
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     Some(line.to_owned())
+}
+
+/// How long a thread may take to fall asleep after it has sent its request.
+const SLEEP_WAIT: Duration = Duration::from_millis(100);
+
+/// Whether a thread that waits for a write is known to be in a call with RWF_NOAPPEND.
+pub(crate) fn asks_not_to_append(thread: u32) -> bool {
+    let deadline = Instant::now() + SLEEP_WAIT;
+    while let Some(call) = read(thread, "syscall") {
+        if !call.starts_with("running") || Instant::now() >= deadline {
+            return has_noappend(&call);
+        }
+        std::thread::sleep(Duration::from_micros(20));
+    }
+    false
+}
+
+/// `call` is the number of a system call and its six arguments. Source: proc_pid_syscall(5).
+fn has_noappend(call: &str) -> bool {
+    let mut words = call.split_whitespace();
+    let is_pwritev2 = words.next().and_then(|it| it.parse().ok()) == Some(libc::SYS_pwritev2);
+    let flags = (words.nth(5)).and_then(|it| u64::from_str_radix(it.strip_prefix("0x")?, 16).ok());
+    is_pwritev2 && flags.is_some_and(|it| it & libc::RWF_NOAPPEND as u64 != 0)
 }
 
 const CAP_CHOWN: u32 = 0;

@@ -14,13 +14,14 @@ from typing import ClassVar
 
 
 class Claim:
-    """The right of an unclosed file to change its path."""
+    """The right of an unclosed file to change its path. All paths are without symbolic links."""
 
     # By the hash of their path. Threads and finalizers share this without a lock, so no set is
     # ever removed.
     _groups: ClassVar[dict[int, set[Claim]]] = {}
     _GROUPS_MAX = 1 << 12
     _numbers = itertools.count()
+    _valid: ClassVar[set[Claim]] = set()
 
     def __init__(self, path: str, is_append: bool) -> None:
         self._path = os.path.normpath(path)
@@ -32,6 +33,7 @@ class Claim:
         # Of two threads, at least one sees the other's claim.
         self._group = self._group_of(self._path)
         self._group.add(self)
+        self._valid.add(self)
         for other in self._at(path):
             if other._is_append and not is_append:
                 other.is_stale = True
@@ -51,6 +53,11 @@ class Claim:
 
     def release(self) -> None:
         self._group.discard(self)
+        self._valid.discard(self)
+
+    @classmethod
+    def exist(cls) -> bool:
+        return bool(cls._valid)
 
     def supersede_earlier(self) -> None:
         """Its file has been stored."""
@@ -93,11 +100,11 @@ class Claim:
     @classmethod
     def _below(cls, path: str) -> list[Claim]:
         prefix = os.path.normpath(path) + "/"
-        claims = set[Claim]().union(*cls._groups.copy().values())
-        return [it for it in claims if f"{it._path}/".startswith(prefix)]
+        return [it for it in cls._valid.copy() if f"{it._path}/".startswith(prefix)]
 
     @classmethod
     def forget_all(cls) -> None:
+        cls._valid.clear()
         for group in cls._groups.values():
             group.clear()
 

@@ -22,7 +22,7 @@ from ._move import Place, copy_file, move
 from ._native import Volume
 from ._settings import Options, check, client_key, resolve
 from ._transaction import Transaction, reject_nesting
-from ._tree import Info, Walk, check_depth, is_missing, unless_missing
+from ._tree import Info, Walk, check_depth, is_missing, resolve_links, unless_missing
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -59,14 +59,25 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         client = CLIENTS.get(volume, self._key, lambda: self._connect(volume))
         return Place(client, "/" + "/".join(parts[count:]))
 
+    def _claimed(self, path: str, follow_last: bool = True) -> str:
+        """The path by which claims know a file, whichever symbolic links lead to it."""
+        client, inner = self._locate(path)
+        volume = self._strip_protocol(path).removesuffix(inner)
+        return f"{volume}{resolve_links(client, inner, follow_last)}"
+
+    def _note_overwrite(self, path: str) -> None:
+        if Claim.exist():
+            Claim.note_overwrite(self._claimed(path))
+
     def _locate_to_overwrite(self, path: str) -> Place:
         """Like `_locate`, for a file whose earlier, unclosed writers must not change it any more."""
-        Claim.note_overwrite(self._strip_protocol(path))
+        self._note_overwrite(path)
         return self._locate(path)
 
     def _locate_to_remove(self, path: str) -> Place:
         """Like `_locate`, for a tree whose earlier, unclosed files must not be stored any more."""
-        Claim.note_removal(self._strip_protocol(path))
+        if Claim.exist():
+            Claim.note_removal(self._claimed(path, follow_last=False))
         return self._locate(path)
 
     def _connect(self, volume: str) -> Volume:
@@ -287,7 +298,8 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         # Without a source, the target's parents must not be created.
         if old.client.lstat(old.path)["type"] != "directory" or maxdepth is None:
             move(old, self._locate_to_remove(target))
-            Claim.note_move(source)
+            if Claim.exist():
+                Claim.note_move(self._claimed(source, follow_last=False))
             return
         found = self.find(source, maxdepth, withdirs=True, detail=True, follow_links=False)
         for name, info in found.items():
@@ -386,7 +398,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if mode == "xb" and self.lexists(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
         discard_dropped = self._options.get("discard_dropped", False)
-        claim = Claim(path, is_append=mode == "ab")
+        claim = Claim(self._claimed(path), is_append=mode == "ab")
         try:
             sink = client.append(inner) if mode == "ab" else client.replace(inner)
             return Writer(path, mode, sink, claim, autocommit, discard_dropped)
@@ -484,7 +496,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
             # Only now is it known that they were missing. `touch` leaves no data to protect.
             for name, data in path.items():
                 if memoryview(data).nbytes:
-                    Claim.note_overwrite(self._strip_protocol(name))
+                    self._note_overwrite(name)
 
     def start_transaction(self) -> Transaction:
         reject_nesting(self)

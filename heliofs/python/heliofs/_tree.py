@@ -9,8 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from ._filesystem import HelioFileSystem
+    from ._native import Volume
 
 Info = dict[str, Any]
+
+# The most symbolic links that Linux follows in one path.
+LINKS_MAX = 40
 
 
 def is_missing(error: OSError) -> bool:
@@ -30,6 +34,21 @@ class unless_missing:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
         return isinstance(error, OSError) and is_missing(error)
+
+
+def resolve_links(client: Volume, path: str, follow_last: bool) -> str:
+    """Like `os.path.realpath` inside a volume. What cannot be resolved stays as it is."""
+    resolved, pending, links = "/", path.split("/")[::-1], 0
+    while pending:
+        parent, resolved = resolved, os.path.normpath(os.path.join(resolved, pending.pop()))
+        if resolved == parent or links == LINKS_MAX or not (follow_last or any(pending)):
+            continue
+        with unless_missing():
+            if client.lstat(resolved)["type"] == "link":
+                target = client.read_link(resolved)
+                resolved, links = "/" if target.startswith("/") else parent, links + 1
+                pending += target.split("/")[::-1]
+    return resolved
 
 
 def check_depth(maxdepth: int | None) -> None:

@@ -164,6 +164,19 @@ def test_an_append_does_not_write_to_a_file_that_is_being_replaced(fs, root, rep
         replacement.close()
 
 
+@pytest.mark.parametrize("alias", ["link", "here/log", "here/here/link"])
+def test_a_link_does_not_hide_a_replacement_from_an_append(fs, root, alias):
+    fs.pipe(f"{root}/log", b"old")
+    fs.symlink("log", f"{root}/link")
+    fs.symlink(".", f"{root}/here")
+    for appended, replaced in (alias, "log"), ("log", alias):
+        with fs.open(f"{root}/{replaced}", "w"), pytest.raises(OSError, match="before you append"):
+            fs.open(f"{root}/{appended}", "a")
+        with pytest.raises(OSError, match="open it again"), fs.open(f"{root}/{appended}", "a") as rows:
+            fs.pipe(f"{root}/{replaced}", b"new")
+            rows.write("row")
+
+
 def test_closing_a_superseded_file_ends_a_later_append(fs, root):
     superseded = fs.open(f"{root}/log", "wb")
     fs.pipe(f"{root}/log", b"new")
@@ -259,15 +272,15 @@ class FrozenError(Exception):
     code: int
 
 
-def test_a_file_that_a_handler_opens_leaves_the_exception_as_it_was(fs, root):
+@pytest.mark.parametrize(("kind", "attributes"), [(FrozenError, {"code": 7}), (KeyError, {})])
+def test_a_file_that_a_handler_opens_leaves_the_exception_as_it_was(fs, root, kind, attributes):
     try:
-        raise FrozenError(7)
-    except FrozenError as error:
+        raise kind(7)
+    except kind as error:
         with fs.open(f"{root}/a", "wb") as outer, fs.open(f"{root}/b", "wb"):
             pickle.dump(vars(error), outer)
-        assert error.code == 7
-    saved = pickle.loads(fs.cat(f"{root}/a"))
-    assert (type(saved), saved) == (dict, {"code": 7})
+        assert type(vars(error)) is dict
+    assert pickle.loads(fs.cat(f"{root}/a")) == attributes
 
 
 def test_a_handler_of_ctrl_c_can_still_flush_an_append(fs, other, root):

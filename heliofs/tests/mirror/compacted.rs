@@ -137,3 +137,83 @@ fn former_objects_that_nobody_has_looked_for_since_a_reload_are_kept() {
     }
     mount.unmount();
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_planned_promotion_returns_only_to_former_objects_that_are_intact() {
+    let regions = replicated(1);
+    compact(&regions.source, &[]);
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    run(&regions.source, "gc", &["--delete"]);
+    for name in regions.objects("mirror").into_keys().step_by(2) {
+        for region in ["source", "mirror"] {
+            fs::write(regions.bucket(region).join(VOLUME).join(&name), "rot").unwrap();
+        }
+    }
+    promote(&regions.mirror, &[]).success();
+    let mount = regions.mirror.mount(VOLUME);
+    wait_for("the copies", Duration::from_secs(120), || {
+        (regions.copies()["pending_segments"] == 0).then_some(())
+    });
+    for seed in 0..12 {
+        assert!(fs::read(mount.join(seed.to_string())).unwrap() == noise(200_000, seed));
+    }
+    mount.unmount();
+    run(&regions.mirror, "fsck", &["--level", "data"]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_dump_at_a_mirror_holds_its_objects_across_a_reload_and_against_destroy() {
+    let regions = replicated(1);
+    let (url, held) = (regions.mirror_url(), regions.objects("mirror"));
+    let dump = regions.mirror.directory.join("dump.json");
+    run(
+        &regions.mirror,
+        "dump",
+        &[dump.to_str().unwrap(), "--hold", "nightly"],
+    );
+    let mount = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
+    for seed in 0..6 {
+        fs::remove_file(mount.join(seed.to_string())).unwrap();
+    }
+    mount.unmount();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    regions.mirror.run(&["mirror", "reload", &url]).success();
+    wait_for_status(&regions.mirror, VOLUME, "the load", |it| it["loads"] == 2);
+    copy_all(&regions.mirror);
+    run(&regions.mirror, "gc", &["--delete"]);
+    assert!(regions.objects("mirror") == held);
+    let destroy = regions.mirror.run(&["destroy", &url, "--yes"]);
+    destroy.failure(1, "the dump `nightly` holds");
+
+    regions
+        .mirror
+        .run(&["mirror", "delete", &url, "nightly"])
+        .success();
+    wait_for("the deletions", Duration::from_secs(120), || {
+        run(&regions.mirror, "gc", &["--delete"]);
+        (regions.objects("mirror").len() == 6).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mirror_is_mounted_and_promoted_after_its_source_was_formatted_again() {
+    let regions = replicated(1);
+    run(&regions.source, "destroy", &["--force", "--yes"]);
+    let bucket = regions.bucket("source");
+    fs::remove_dir_all(&bucket).unwrap();
+    run(&regions.source, "format", &["--bucket", bucket.to_str().unwrap(), "--no-backup"]);
+    let read = || {
+        let mount = regions.mirror.mount(VOLUME);
+        assert!(fs::read(mount.join("7")).unwrap() == noise(200_000, 7));
+        mount
+    };
+    read().unmount();
+    promote(&regions.mirror, &FORCE).success();
+    for mount in [read(), regions.source.mount(VOLUME)] {
+        fs::write(mount.join("new"), noise(200_000, 1)).unwrap();
+        mount.unmount();
+    }
+}

@@ -393,22 +393,27 @@ fn a_mount_that_stops_with_staged_data_does_not_say_that_it_is_stored() {
 #[ignore = "needs root, FUSE and Linux 6.18"]
 fn a_write_that_asks_not_to_append_keeps_its_offset() {
     let cluster = super::vanishing::without_expiry(1);
-    let mount = cluster.mount("vol");
+    let (mount, other) = (cluster.mount("vol"), cluster.mount("vol"));
     let script = "
 import os, sys
 RWF_NOAPPEND = 0x20
-fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT | os.O_APPEND)
-os.write(fd, b'HEAD0000body')
-os.pwritev(fd, [b'1234'], 4, RWF_NOAPPEND)
-os.write(fd, b'tail')
-os.close(fd)
+here, there = sys.argv[1:]
+for name, flags in ('plain', 0), ('direct', os.O_DIRECT), ('shared', 0):
+    fd = os.open(f'{here}/{name}', os.O_RDWR | os.O_CREAT | os.O_APPEND | flags)
+    os.write(fd, b'HEAD0000')
+    os.fsync(fd)
+    with open(f'{there if name == \"shared\" else here}/{name}', 'ab') as file:
+        file.write(b'body')
+    os.pwritev(fd, [b'1234'], 4, RWF_NOAPPEND)
+    os.fsync(fd)
+    os.write(fd, b'tail')
+    os.close(fd)
 ";
     let mut python = std::process::Command::new("python3");
-    python.args(["-c", script]).arg(mount.join("file"));
+    python.args(["-c", script]).args([&mount.path, &other.path]);
     assert!(python.status().unwrap().success());
-    let other = cluster.mount("vol");
-    assert_eq!(
-        std::fs::read(other.join("file")).unwrap(),
-        b"HEAD1234bodytail"
-    );
+    for name in ["plain", "direct", "shared"] {
+        let content = std::fs::read_to_string(other.join(name)).unwrap();
+        assert_eq!(content, "HEAD1234bodytail", "{name}");
+    }
 }

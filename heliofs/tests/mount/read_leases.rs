@@ -342,3 +342,20 @@ fn an_idle_mount_misses_none_of_the_changes_that_no_longer_wait_for_it() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_host_that_only_reads_what_it_has_written_is_no_writer_until_it_writes_again() {
+    let cluster = super::vanishing::without_expiry(1);
+    let writer = Mount::of(&cluster, "vol", &["-o", "flush-age=60s"]);
+    fill(&writer.join("data"));
+    let open = || File::options().write(true).open(writer.join("data/0"));
+    let (first, _reader) = (open().unwrap(), File::open(writer.join("data/0")).unwrap());
+    first.write_all_at(b"old", 0).unwrap();
+    drop(first);
+    let far = Far::of(&cluster, "vol", &cluster.token_file);
+    far.lease(&far.mount.join("data"));
+    let second = open().unwrap();
+    second.write_all_at(b"new", 0).unwrap();
+    assert_eq!(text(&far.mount.join("data/0")), "new");
+}

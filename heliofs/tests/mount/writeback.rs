@@ -568,6 +568,41 @@ fn what_can_t_be_stored_can_be_truncated_to_nothing() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_file_that_stays_open_is_staged_again_after_a_snapshot_and_after_a_reader() {
+    let world = Writeback::new("vol", &[]);
+    let (mount, other) = (world.mount(HELD), world.other());
+    fs::create_dir(mount.join("db")).unwrap();
+    let file = File::create(mount.join("db/log")).unwrap();
+    let mut written = 0;
+    let mut stage = |what| {
+        wait_for(what, SOON, || {
+            written += 1;
+            file.write_all_at(&content(written, 300_000), 0).unwrap();
+            file.sync_all().unwrap();
+            (!world.staged("").is_empty()).then_some(content(written, 300_000))
+        })
+    };
+    stage("the first record");
+    let url = world.cluster.volume_url("vol");
+    world
+        .cluster
+        .run(&["snapshot", "create", &url, "/db"])
+        .success();
+    let flushed = || {
+        wait_for("the flush", SOON, || {
+            world.staged("").is_empty().then_some(())
+        })
+    };
+    flushed();
+    let staged = stage("a record after the snapshot");
+    assert!(fs::read(other.join("db/log")).unwrap() == staged);
+    flushed();
+    let staged = stage("a record after the reader");
+    assert!(fs::read(other.join("db/log")).unwrap() == staged);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_full_staging_disk_leaves_it_to_the_bucket() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("full", &["--trash-days", "0"]);

@@ -22,9 +22,10 @@ libc, SIZE = ctypes.CDLL(None), 256 << 10
 libc.mmap.restype = ctypes.POINTER(ctypes.c_char)
 def mapped(fd):
     return libc.mmap(None, ctypes.c_size_t(SIZE), 3, 1, fd, ctypes.c_long(0))
-def write_mapped(name):
+def write_mapped(name, resize=True):
     fd = os.open(name, os.O_RDWR | os.O_CREAT)
-    os.ftruncate(fd, SIZE)
+    if resize:
+        os.ftruncate(fd, SIZE)
     pages = mapped(fd)
     os.close(fd)
     ctypes.memset(pages, ord('x'), SIZE)
@@ -243,6 +244,111 @@ fn an_open_does_not_fail_beside_a_writer_that_is_at_work_and_cannot_flush() {
     outage.end();
     nix::unistd::close(file).unwrap();
     assert!(fs::read(other.join("out")).unwrap() == noise(300_000, 1));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn opens_wait_only_once_for_a_writer_that_is_at_work_and_cannot_flush() {
+    let cluster = without_expiry(1);
+    let (mount, other) = (cluster.mount("vol"), cluster.mount("vol"));
+    fs::write(mount.join("out"), "old").unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let mut file = File::options().write(true).open(mount.join("out")).unwrap();
+    file.write_all(&noise(300_000, 1)).unwrap();
+    // One wait for each would outlast the test's patience.
+    let mut opens = 0;
+    wait_for("the opens", PATIENCE, || {
+        assert_eq!(fs::read(other.join("out")).unwrap(), b"old");
+        opens += 1;
+        (opens == 100).then_some(())
+    });
+    outage.end();
+    nix::unistd::close(file).unwrap();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn stat_shows_that_a_finished_job_has_changed_a_file_through_a_mapping() {
+    on_two_hosts(
+        "
+with open('data', 'wb') as file:
+    file.write(b'0' * SIZE)
+before = os.stat(f'{there}/data').st_mtime_ns
+if not (job := os.fork()):
+    write_mapped('data', resize=False)
+    os._exit(0)
+os.waitpid(job, 0)
+# The invalidation comes before the reply to a later request.
+os.mkdir(f'{there}/barrier')
+assert os.stat(f'{there}/data').st_mtime_ns > before
+assert read(f'{there}/data') == b'x' * SIZE
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn killed_helpers_do_not_reject_what_their_parent_writes_beside_another_host() {
+    let cluster = without_expiry(1);
+    let script = "
+open('out', 'w').close()
+def work(host, rank):
+    fd = os.open(f'{host}/out', os.O_WRONLY)
+    for piece in range(150):
+        os.pwrite(fd, b'%d' % rank * 4096, (2 * piece + rank) * 4096)
+        if rank:
+            os.fsync(fd)
+            continue
+        if not (helper := os.fork()):
+            signal.pause()
+        os.kill(helper, signal.SIGKILL)
+    os.close(fd)
+if not (other := os.fork()):
+    work(there, 1)
+    os._exit(0)
+work(here, 0)
+assert os.waitpid(other, 0)[1] == 0
+assert read('out') == (b'0' * 4096 + b'1' * 4096) * 150
+";
+    run(script, &cluster.mount("vol"), &cluster.mount("vol"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_unlock_leaves_the_write_lease_of_another_file_alone() {
+    on_two_hosts(
+        "
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+leased, lock = (os.open(name, os.O_RDWR | os.O_CREAT) for name in ('leased', 'lock'))
+os.write(leased, b'x')
+fcntl.fcntl(leased, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+fcntl.lockf(lock, fcntl.LOCK_EX)
+os.close(os.dup(leased))
+fcntl.lockf(lock, fcntl.LOCK_UN)
+assert fcntl.fcntl(leased, fcntl.F_GETLEASE) == fcntl.F_WRLCK
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_file_can_be_linked_by_the_name_that_another_host_has_given_it() {
+    on_two_hosts(
+        "
+for lists in False, True:
+    os.mkdir(top := str(lists))
+    held = os.open(f'{top}/first', os.O_RDWR | os.O_CREAT)
+    os.write(held, b'x'), os.fsync(held)
+    with open(f'{there}/{top}/first', 'a') as file:
+        file.write('y')
+    os.link(f'{there}/{top}/first', f'{there}/{top}/second')
+    if lists:
+        os.listdir(top)
+    os.unlink(f'{top}/first')
+    os.link(f'{top}/second', f'{top}/third')
+    assert os.fstat(held).st_nlink == 2
+",
+    );
 }
 
 #[test]

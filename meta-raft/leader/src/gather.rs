@@ -46,11 +46,12 @@ async fn flushed(
 
 /// Like [`store_all`], before a tree or the volume is copied. A mount without a delegation in the
 /// tree is not asked if it holds nothing else back, and is not waited for if it is silent. The set of
-/// awaited mounts only shrinks, so later failures cost nothing.
+/// awaited mounts only shrinks, so later failures cost nothing. `by` is the session of `ask.keeper`.
 ///
 /// Errors: the records are damaged.
 pub async fn store_for_copy(
     volume: &VolumeSessions,
+    by: u64,
     ask: &v1::StoreAll,
     until: Instant,
 ) -> Result<v1::StoredAll, Corruption> {
@@ -85,7 +86,7 @@ pub async fn store_for_copy(
         };
         let mut left = match ask.keeper {
             0 => volume.soft().unstored_among(call, wanted, now),
-            keeper => volume.soft().staging_among((keeper, call), wanted, now),
+            keeper => volume.soft().staging_among((by, keeper), call, wanted, now),
         };
         let fails = left.iter().any(|(_, mount)| mount.files > 0);
         if !fails {
@@ -101,6 +102,7 @@ pub async fn store_for_copy(
                 call,
                 sessions,
                 unstored,
+                began_pause: false,
             });
         }
         awaited = left.iter().map(|it| it.0).collect();

@@ -203,6 +203,9 @@ impl SessionStream {
             for request in &frame.cancels {
                 soft.cancel(self.ticket(*request));
             }
+            for ino in &frame.ended_writes {
+                soft.writers.remove(self.session, *ino);
+            }
             soft.grants.confirmed(self.session, &frame.confirmed);
         }
         for (id, former) in frame.repeats {

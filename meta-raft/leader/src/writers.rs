@@ -1,8 +1,8 @@
 //! Which sessions may have unflushed writes of which files. Pure.
 //!
-//! A session is a writer of a file from its first open for writing until it releases the file. A
-//! client releases a file only when all of its data is committed, so the committed state of a file
-//! without writers is its whole state.
+//! A session is a writer of a file from its first open for writing until it releases the file or
+//! says that it only reads it. A client does either only when all of its data is committed, so the
+//! committed state of a file without writers is its whole state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -387,12 +387,21 @@ impl Coherence {
         self.dentries.removed.release(ino);
     }
 
-    /// The owner that the kernel has for the inode of `attr`, if the mount knows it.
-    pub(crate) fn owner_in_kernel(&self, attr: &v1::Attr) -> Option<u32> {
+    /// Whether the kernel is sure not to have taken `uid` for the owner of the inode of `attr`.
+    pub(crate) fn kernel_rules_out_owner(&self, attr: &v1::Attr, uid: u32) -> bool {
         if attr.kind() == v1::FileKind::File {
-            return self.views.get(attr.ino)?.access.map(|(_, uid, _)| uid);
+            let access = self.views.get(attr.ino).and_then(|it| it.access);
+            return access.is_some_and(|(_, owner, _)| owner != uid);
         }
-        self.dentries.lock().attr(attr.ino).map(|it| it.uid)
+        self.dentries.lock().has_never_owned(attr.ino, uid)
+    }
+
+    /// The kernel is about to lower the link count of the file that has this name, if there is one.
+    pub(crate) fn kernel_unlinks(&self, name: (u64, &[u8])) {
+        let file = self.dentries.lock().file_at(name);
+        if let Some(mut view) = file.and_then(|ino| self.views.get(ino)) {
+            view.unlinked();
+        }
     }
 
     /// Whether another mount took a name of `ino` away by which the kernel may still open it.

@@ -66,6 +66,10 @@ pub(crate) struct Unflushed {
     is_in_progress: bool,
     /// Counts those events, so that a flush can tell whether it has covered all of them.
     departures: u64,
+    /// How many of them came before the oldest write that is not committed.
+    covered_departures: u64,
+    /// When another host's open first waited for the data. A successful flush ends that wait.
+    awaited_since: Option<Instant>,
     /// Unanswered requests for a delegation that is to protect the data from its grant on.
     reclaims: u32,
     last_write: LastWrite,
@@ -78,6 +82,10 @@ pub(crate) struct Unflushed {
     /// `None` with the default options.
     deferred: Option<Box<Deferred>>,
 }
+
+/// The moment at which a writer has left.
+#[derive(Clone, Copy)]
+pub(crate) struct Departure(u64);
 
 /// What holds until the next write.
 #[derive(Clone, Copy, Debug, Default)]
@@ -189,6 +197,7 @@ impl Unflushed {
     /// Comes before the first write to a clean file.
     pub(crate) fn begin(&mut self, base: Base, stamp: Stamp, now: Instant) {
         (self.base, self.stamp, self.since, self.is_late) = (base, stamp, Some(now), false);
+        (self.covered_departures, self.awaited_since) = (self.departures, None);
         self.health.stop_waiting();
         if let Some(Deferred { closes, .. }) = self.deferred.as_deref_mut() {
             (closes.committed, closes.is_acknowledged) = (closes.returned, false);
@@ -242,10 +251,26 @@ impl Unflushed {
         self.is_in_progress && !self.staged().has_records() && !self.health.concerns_programs()
     }
 
+    /// Another host's open waits for the data. Returns when the first one began to.
+    pub(crate) fn awaited_since(&mut self, now: Instant) -> Instant {
+        *self.awaited_since.get_or_insert(now)
+    }
+
     /// A writer closes the file or ends a lock, and may tell other hosts about the data.
     pub(crate) fn writer_leaves(&mut self) {
         self.is_in_progress = false;
         self.departures += 1;
+    }
+
+    /// Like [`Self::writer_leaves`], with a result for [`Self::has_data_before`].
+    pub(crate) fn depart(&mut self) -> Departure {
+        self.writer_leaves();
+        Departure(self.departures)
+    }
+
+    /// Whether some of the data may have been written before that departure.
+    pub(crate) fn has_data_before(&self, departure: Departure) -> bool {
+        !self.is_empty() && self.covered_departures < departure.0
     }
 
     /// A writer begins to close the file, while the session surely has its locks.
@@ -291,7 +316,14 @@ impl Unflushed {
         is_wanted
     }
 
-    /// That request has its outcome. Nobody else has changed the file since the `grant`.
+    /// Begins to ask for the delegation of a clean file. Returns false for any other.
+    pub(crate) fn begin_regain(&mut self) -> bool {
+        let is_wanted = self.is_empty() && self.reclaims == 0;
+        self.reclaims += u32::from(is_wanted);
+        is_wanted
+    }
+
+    /// Such a request has its outcome. Nobody else has changed the file since the `grant`.
     pub(crate) fn end_reclaim(&mut self, grant: Option<u64>) {
         self.reclaims -= 1;
         if let Some(grant) = grant.filter(|_| self.condition(false).is_none()) {

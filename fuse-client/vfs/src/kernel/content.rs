@@ -122,6 +122,13 @@ impl Kernel {
             if how.append && state.content.is_none() {
                 return Ok(None);
             }
+            let must_touch = how.uid.is_none()
+                && state.data.is_empty()
+                && state.mapping.may_be_ending()
+                && !self.cx.holds_write_lease(inode.ino);
+            if must_touch && !cleared {
+                return Ok(None);
+            }
             let offset = if how.append {
                 at_end::append_offset(&self.cx, inode, &mut state)
             } else {
@@ -149,6 +156,7 @@ impl Kernel {
             }
             if how.uid.is_none() {
                 state.mapping.page_written(Instant::now());
+                state.mapping.must_touch |= must_touch;
             }
             let write = Write {
                 offset,
@@ -181,6 +189,20 @@ impl Kernel {
     }
 
     pub(crate) async fn write(
+        &self,
+        file: &FileHandle,
+        how: WriteHow,
+        data: Bytes,
+        caller: Caller,
+    ) -> FsResult<u32> {
+        let written = self.wait_and_buffer(file, how, data, caller).await?;
+        if how.uid.is_none() {
+            self.touch_for_mapping(&file.inode).await;
+        }
+        Ok(written)
+    }
+
+    async fn wait_and_buffer(
         &self,
         file: &FileHandle,
         how: WriteHow,
@@ -288,8 +310,9 @@ impl Kernel {
             .changing
             .try_lock()
             .is_ok_and(|_| inode.state().data.needs_commit());
+        let was_delegated = self.cx.holds_write_lease(ino);
         sync.await?;
-        if self.cx.holds_write_lease(ino) {
+        if was_delegated && self.cx.holds_write_lease(ino) {
             return Ok(());
         }
         if !sends_commit {

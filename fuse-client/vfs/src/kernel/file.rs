@@ -57,6 +57,20 @@ impl Kernel {
         scopeguard::guard((&self.cx, ino), |(cx, ino)| cx.session().release(Ino(ino)))
     }
 
+    /// The inode with one more handle.
+    fn acquire(&self, ino: u64, is_writable: bool) -> Arc<Inode> {
+        let inode = self.cx.coherence.inodes.acquire(ino);
+        inode.state().writers += u32::from(is_writable);
+        inode
+    }
+
+    /// Takes back a handle whose open has failed.
+    fn abandon(&self, inode: &Inode, is_writable: bool) {
+        inode.state().writers -= u32::from(is_writable);
+        self.cx.coherence.inodes.abandon(inode);
+        self.data.end_writing_if_done(inode);
+    }
+
     fn new_handle(&self, inode: Arc<Inode>, is_writable: bool) -> u64 {
         let file = OpenFile {
             handle: self.files.next_number(),
@@ -94,7 +108,7 @@ impl Kernel {
 
     /// Takes over a file that the predecessor had open.
     pub(crate) fn restore_file(&self, file: &OpenFile) {
-        let inode = self.cx.coherence.inodes.acquire(file.ino);
+        let inode = self.acquire(file.ino, file.is_writable);
         self.insert_handle(inode.clone(), file);
         if file.is_writable {
             self.cx.session().continue_writing(Ino(file.ino));
@@ -156,14 +170,14 @@ impl Kernel {
         loop {
             let session = self.cx.session();
             let adoption = self.adoption.read().await;
-            let inode = self.cx.coherence.inodes.acquire(ino);
+            let inode = self.acquire(ino, how.write);
             match self.open_inode(&inode, how, caller, again.as_ref()).await {
                 Ok(keep_pages) => {
                     let handle = self.new_handle(inode, how.write);
                     return Ok(Opened { handle, keep_pages });
                 }
                 Err(error) => {
-                    self.cx.coherence.inodes.abandon(&inode);
+                    self.abandon(&inode, how.write);
                     drop(adoption);
                     // Without a thread ID, what looks like a retry may be another caller's open.
                     if error == Errno::STALE && (again.is_none() || caller.pid == 0) {
@@ -345,11 +359,11 @@ impl Kernel {
     pub(super) fn open_made(&self, entry: &Entry, quota_room: Option<u64>) -> Option<Opened> {
         let (ino, cache) = (entry.attr.ino, &self.cx.coherence.cache);
         // First: from here on invalidations reach it.
-        let inode = self.cx.coherence.inodes.acquire(ino);
+        let inode = self.acquire(ino, true);
         let is_fresh =
             entry.generation == cache.generation() && cache.is_fresh(ino, entry.at, None);
         if !is_fresh && !self.cx.coherence.local(ino).is_pending {
-            self.cx.coherence.inodes.abandon(&inode);
+            self.abandon(&inode, true);
             return None;
         }
         {
@@ -415,7 +429,7 @@ impl Kernel {
         }
         let unlocked = self.unlock_file((handle, inode.ino)).await;
         let _adoption = self.adoption.read().await;
-        self.take_back(inode);
+        self.take_back(&file);
         // Two handles may have been closed at once.
         if inode.state().unlinked {
             self.data.orphaned(inode.ino);
@@ -427,14 +441,17 @@ impl Kernel {
         for file in self.files.drain() {
             // A failure is logged by the flush, and counted when everything is flushed.
             let _ = self.sync(&file).await;
-            self.take_back(&file.inode);
+            self.take_back(&file);
         }
     }
 
     /// Takes a handle back, here and at the server.
-    fn take_back(&self, inode: &Inode) {
+    fn take_back(&self, file: &FileHandle) {
+        let inode = &file.inode;
+        inode.state().writers -= u32::from(file.is_writable);
         if self.cx.coherence.inodes.release(inode, true) {
             self.cx.session().release(Ino(inode.ino));
         }
+        self.data.end_writing_if_done(inode);
     }
 }

@@ -4,10 +4,13 @@
 //! the kernel, also after its `close`, until a RELEASE for which no program waits.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
+use heliofs_proto::task::SpawnBoxed;
 use heliofs_proto::v1::FileKind;
+use heliofs_proto::v1::command::Op;
+use tokio::time::timeout;
 
 use super::{Kernel, file_lease};
 use crate::errno::{Errno, FsResult};
@@ -15,6 +18,10 @@ use crate::file::handle::FileHandle;
 use crate::file::inode::Inode;
 use crate::names::namespace::Looked;
 use crate::names::sync::Scope;
+use crate::types::{AttrChange, Caller, SetTime};
+
+/// The longest delay of a mapped page's reply, for which even a killed program waits.
+const TOUCH_WAIT: Duration = Duration::from_secs(3);
 
 impl Kernel {
     /// Whether the kernel can have dirty pages of the file.
@@ -28,6 +35,38 @@ impl Kernel {
         let writers = self.files.all().into_iter().filter(|it| it.is_writable);
         let inos = writers.map(|it| it.inode.ino);
         inos.filter(|ino| self.may_have_dirty_pages(*ino)).collect()
+    }
+
+    /// Keep the result while pages are taken from the kernel for a flush.
+    fn collecting(&self, ino: u64) -> Option<impl Send + use<>> {
+        let inode = self.cx.coherence.inodes.get(ino)?;
+        inode.state().mapping.collectors += 1;
+        Some(scopeguard::guard(inode, |it| {
+            it.state().mapping.collectors -= 1;
+        }))
+    }
+
+    /// Commits a new modification time, if a mapping has made the file dirty after its `close`. The
+    /// program may exit with this page's reply, and `stat` on other hosts waits for no writer.
+    pub(super) async fn touch_for_mapping(&self, inode: &Inode) {
+        let is_due = std::mem::take(&mut inode.state().mapping.must_touch);
+        if !is_due || !self.cx.session().lease_valid() {
+            return;
+        }
+        let change = AttrChange {
+            mtime: Some(SetTime::Now),
+            ..AttrChange::default()
+        };
+        let (outbox, op) = (self.outbox.clone(), Op::SetAttr(change.to_wire(inode.ino)));
+        let touch = async move { outbox.mutate(Caller::default(), op).await.map(drop) };
+        let touched = timeout(TOUCH_WAIT, self.cx.runtime.spawn_boxed(touch)).await;
+        if !matches!(touched, Ok(Ok(Ok(())))) {
+            tracing::debug!(
+                ino = inode.ino,
+                ?touched,
+                "the flush will set the modification time"
+            );
+        }
     }
 
     /// Waits until this process knows and serves the files that it has inherited.
@@ -57,6 +96,7 @@ impl Kernel {
         if !self.may_have_dirty_pages(ino) {
             return Ok(());
         }
+        let _collecting = self.collecting(ino);
         match self.refresher.flush_mappings(ino, is_leased).await {
             // A RELEASE follows the last page, and the file may be gone after it.
             Err(error) if self.may_have_dirty_pages(ino) => Err(error),
@@ -86,6 +126,21 @@ impl Kernel {
         self.write_back_unless(ino, is_leased).await
     }
 
+    /// The same for the program that uses the file, if it has only one handle.
+    async fn write_back_beside_lease(&self, inode: &Inode) -> FsResult<()> {
+        let may_be_leased = self.may_have_dirty_pages(inode.ino) && inode.state().handles == 1;
+        let mut files = may_be_leased
+            .then(|| self.files.all())
+            .into_iter()
+            .flatten();
+        let file = files.find(|it| it.inode.ino == inode.ino);
+        let thread = file.as_ref().and_then(|it| it.used_by.lock().thread());
+        match file.zip(thread) {
+            Some((file, thread)) => self.write_back_for(&file, thread).await,
+            None => self.write_back_mappings(inode.ino).await,
+        }
+    }
+
     /// Before a write lock of `locked` ends: flushes the mapped data of the files that were closed
     /// or unmapped under it. Earlier closes do not count, because every `exec` causes some, and
     /// each costs a probe.
@@ -99,7 +154,7 @@ impl Kernel {
             closed.retain(|it| it.ino != locked && it.state().mapping.closed_at >= Some(since));
             closed.retain(|it| !it.state().unlinked);
             for inode in &closed {
-                self.write_back_mappings(inode.ino).await?;
+                self.write_back_beside_lease(inode).await?;
             }
             closed.retain(|it| it.state().has_closed_mapped_data());
             if !closed.is_empty() {
@@ -122,6 +177,7 @@ impl Kernel {
     /// the locks of that call.
     pub(crate) async fn collect_pages(&self, ino: u64) -> FsResult<()> {
         if self.may_have_dirty_pages(ino) {
+            let _collecting = self.collecting(ino);
             self.refresher.drop_pages(ino, 0).await?;
         }
         Ok(())

@@ -227,6 +227,7 @@ impl Names {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
         self.check_sticky((parent, &name), caller).await?;
+        self.cx.coherence.kernel_unlinks((parent, &name));
         let op = v1::Unlink {
             parent,
             name: name.clone(),
@@ -270,6 +271,7 @@ impl Names {
             for name in [from, to] {
                 self.check_sticky(name, caller).await?;
             }
+            self.cx.coherence.kernel_unlinks(to);
             let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
             let rename = v1::Rename {
                 parent,

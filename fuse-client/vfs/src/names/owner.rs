@@ -62,8 +62,9 @@ impl Names {
             return Ok(true);
         }
         // If the kernel knows that the owner is somebody else, it has found a capability.
-        let in_kernel = self.cx.coherence.owner_in_kernel(attr);
-        if in_kernel.is_some_and(|it| it != caller.uid) || overrides_owner(caller.pid, attr.uid) {
+        if self.cx.coherence.kernel_rules_out_owner(attr, caller.uid)
+            || overrides_owner(caller.pid, attr.uid)
+        {
             return Ok(false);
         }
         Err(Errno::PERM)

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::v1::FlushScope;
 use meta_client::{ClientError, FlushRequest, Session};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout_at};
 
 use super::Upkeep;
 use crate::errno::Errno;
@@ -85,14 +85,23 @@ impl Upkeep {
         inode.is_some_and(|it| it.state().data.is_in_progress())
     }
 
-    async fn flush_with_mappings(&self, session: &Session, ino: u64) -> FsError {
-        let collected = self.kernel.write_back_mappings(ino).await;
+    /// Flushes for an open. Data that is in progress delays all opens together only once.
+    async fn flush_for_open(&self, session: &Session, ino: u64) -> FsError {
+        let Some(inode) = self.cx.coherence.inodes.get(ino) else {
+            return self.flush_buffered(session, ino).await;
+        };
         let mut flush = pin!(self.flush_buffered(session, ino));
-        let flushed = match timeout(IN_PROGRESS_WAIT, &mut flush).await {
+        let since = inode.state().data.awaited_since(Instant::now());
+        match timeout_at((since + IN_PROGRESS_WAIT).into(), &mut flush).await {
             Ok(error) => error,
             Err(_) if self.is_in_progress(ino) => FsError::None,
             Err(_) => flush.await,
-        };
+        }
+    }
+
+    async fn flush_with_mappings(&self, session: &Session, ino: u64) -> FsError {
+        let collected = self.kernel.write_back_mappings(ino).await;
+        let flushed = self.flush_for_open(session, ino).await;
         match (flushed, collected) {
             // The pages of fenced programs are rejected on purpose.
             (FsError::None, Err(error)) if self.kernel.has_working_writer(ino) => {

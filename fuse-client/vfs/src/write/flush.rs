@@ -746,6 +746,18 @@ impl Data {
         for _ in 0..owed {
             session.release(Ino(inode.ino));
         }
+        self.end_writing_if_done(inode);
+    }
+
+    /// Spares other hosts the wait for this mount, if it has a clean file open only for reading. A
+    /// deferring mount can open the file for writing again without telling the leader.
+    pub(crate) fn end_writing_if_done(&self, inode: &Inode) {
+        // The lock keeps an open for writing from beginning in between.
+        let state = inode.state();
+        let only_reads = state.handles > 0 && state.writers == 0 && state.data.is_empty();
+        if only_reads && self.outbox.deferral.is_none() {
+            self.cx.session().end_writing(Ino(inode.ino));
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::flusher::RETRY_MIN;
 use crate::file::inode::Inode;
+use crate::file::unflushed::Departure;
 use crate::write::Data;
 
 impl Data {
@@ -21,8 +22,8 @@ impl Data {
     /// the job.
     pub(crate) async fn protect(self: &Arc<Self>, inode: &Arc<Inode>) {
         let session = self.cx.session();
-        inode.state().data.writer_leaves();
-        if self.try_protect(&session, inode).await {
+        let departure = inode.state().data.depart();
+        if self.try_protect(&session, inode, departure).await {
             return;
         }
         // That host may have another part of the same job, so its commit must not reject this data.
@@ -30,11 +31,8 @@ impl Data {
         self.cx.spawn_until_stop(async move {
             loop {
                 sleep(RETRY_MIN).await;
-                let is_committed = {
-                    let state = inode.state();
-                    state.data.is_empty() || state.data.is_in_progress()
-                };
-                if is_committed || data.try_protect(&session, &inode).await {
+                let is_committed = !inode.state().data.has_data_before(departure);
+                if is_committed || data.try_protect(&session, &inode, departure).await {
                     return;
                 }
             }
@@ -42,7 +40,12 @@ impl Data {
     }
 
     /// Returns false, and changes nothing, if another host has to return its delegation first.
-    async fn try_protect(&self, session: &Session, inode: &Arc<Inode>) -> bool {
+    async fn try_protect(
+        &self,
+        session: &Session,
+        inode: &Arc<Inode>,
+        departure: Departure,
+    ) -> bool {
         let ino = Ino(inode.ino);
         let is_delegated = session.owes_write_lease(ino);
         if session.lease_valid() && inode.state().data.begin_reclaim(is_delegated) {
@@ -66,10 +69,41 @@ impl Data {
             }
         }
         let mut state = inode.state();
-        state.data.writer_gave_up();
-        if !state.data.is_empty() && !session.owes_write_lease(ino) {
-            self.unprotected.notify_one();
+        // Later data is another program's, which may be writing beside other hosts.
+        if state.data.has_data_before(departure) {
+            state.data.writer_gave_up();
+            if !session.owes_write_lease(ino) {
+                self.unprotected.notify_one();
+            }
         }
         true
+    }
+
+    /// Asks for the delegation of a file that has lost it or never had one, so that its next `fsync`
+    /// can be staged. The leader grants it if no other host has the file open.
+    pub(crate) async fn regain_delegation(&self, inode: &Arc<Inode>) {
+        let (session, ino) = (self.cx.session(), Ino(inode.ino));
+        let stages = (self.storage.staging.as_ref()).is_some_and(|it| it.is_active());
+        if !stages || !session.lease_valid() || session.owes_write_lease(ino) {
+            return;
+        }
+        {
+            let mut state = inode.state();
+            if !state.needs_the_bucket(self.inline.inline_bytes_max()) || !state.data.begin_regain()
+            {
+                return;
+            }
+        }
+        let (inode, lease_left) = (inode.clone(), session.lease_left());
+        let asking = self.cx.runtime.spawn_boxed(async move {
+            let grant = session.ask_for_delegation(ino).await;
+            inode
+                .state()
+                .data
+                .end_reclaim(grant.as_ref().ok().copied().flatten());
+            grant
+        });
+        let outcome = timeout(lease_left, asking).await;
+        tracing::trace!(ino = ino.0, ?outcome, "asked for a delegation");
     }
 }

@@ -48,16 +48,10 @@ pub async fn mark(target: &Target, name: Option<&str>, progress: &dyn Progress) 
             .with_kind(ErrorKind::AlreadyExists)
             .hint("choose another name, or remove it with `heliofs backup rm --mark`"));
     }
-    let session = target.session(true).await?;
-    let stored = unstored::store_all(&session, |what| progress.note(&what)).await;
-    session.detach().await;
-    stored?;
-    let mark = Change::Mark(v1::Moment {
-        name: name.clone(),
-        nonce: rand::random(),
-        ..v1::Moment::default()
-    });
-    target.cluster.change_backup(&target.volume, mark).await?;
+    let moment = unstored::Moment::new(target).await?;
+    let marked = mark_at(&moment, target, &name, progress).await;
+    moment.end().await;
+    marked?;
     let is_uploaded =
         |status: &v1::BackupStatus| status.progress.iter().any(|it| it.marks.contains(&name));
     let has_ended = |status: &v1::BackupStatus| is_uploaded(status) || has_problem(status);
@@ -72,6 +66,27 @@ pub async fn mark(target: &Target, name: Option<&str>, progress: &dyn Progress) 
             .with_kind(ErrorKind::Unavailable)
             .hint("it can be restored once `heliofs backup list` shows it")
     })
+}
+
+async fn mark_at(
+    moment: &unstored::Moment,
+    target: &Target,
+    name: &str,
+    progress: &dyn Progress,
+) -> Result<()> {
+    loop {
+        moment.prepare(|what| progress.note(&what)).await?;
+        let mark = Change::Mark(v1::Moment {
+            name: name.to_owned(),
+            nonce: rand::random(),
+            ..v1::Moment::default()
+        });
+        target.cluster.change_backup(&target.volume, mark).await?;
+        if moment.has_lasted().await? {
+            return Ok(());
+        }
+        unmark(target, name).await?;
+    }
 }
 
 /// Removes a mark. Its moment can still be restored by its time.

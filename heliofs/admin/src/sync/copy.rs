@@ -29,6 +29,8 @@ pub(crate) struct Done {
     pub(crate) copied: Option<u64>,
     /// Whether both sides were compared.
     pub(crate) checked: bool,
+    /// They differ, and the rules let neither replace the other.
+    pub(crate) differs: bool,
     /// Objects that were deleted, on either side.
     pub(crate) deleted: u64,
     /// The source's object was no longer there.
@@ -150,7 +152,10 @@ impl Copier {
                 done.checked = true;
                 match self.same(object).await {
                     Ok(true) => {}
-                    Ok(false) if step == Step::Compare => return Ok(done),
+                    Ok(false) if step == Step::Compare => {
+                        done.differs = true;
+                        return Ok(done);
+                    }
                     Ok(false) => done.copied = Some(self.copy(object).await?),
                     Err(Trouble::Gone) => return Ok(Done::gone(object)),
                     Err(trouble) => return Err(trouble),

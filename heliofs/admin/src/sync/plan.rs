@@ -80,6 +80,7 @@ impl Rules {
             Ordering::Greater => Step::Copy,
             Ordering::Equal if sizes_differ => Step::Copy,
             Ordering::Equal if self.check_all => Step::Check,
+            _ if self.check_all => Step::Compare,
             // What goes must be there: equal lengths are not enough.
             _ if self.delete_src && !sizes_differ => Step::Compare,
             _ => Step::Skip,
@@ -236,7 +237,7 @@ mod tests {
             check_all: true,
             ..Rules::default()
         };
-        assert_eq!(rules.decide(&both((1, 1), (2, 9))), Step::Skip);
+        assert_eq!(rules.decide(&both((1, 1), (2, 9))), Step::Compare);
         assert_eq!(rules.decide(&both((1, 1), (1, 9))), Step::Compare);
     }
 

@@ -155,6 +155,9 @@ impl Tally {
                 if done.lost {
                     self.note(&format!("{key}: gone before it was copied"));
                 }
+                if done.differs {
+                    self.note(&format!("{key}: skipped, although it differs at DST"));
+                }
                 let mut summary = self.summary.lock();
                 summary.copied += u64::from(done.copied.is_some());
                 summary.copied_bytes += done.copied.unwrap_or(0);

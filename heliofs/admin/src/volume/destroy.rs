@@ -299,20 +299,20 @@ async fn remove_metadata(
 async fn expect_no_mirrors(target: &Target, volume: &v1::Volume) -> Result<()> {
     let mut slots = target.cluster.list_slots(Some(&target.volume)).await?;
     if let Some(mirror) = &volume.mirror {
-        // Holds are the source's. Its own slot is left over from a promotion, and so is one that
-        // has fallen silent in an earlier epoch.
+        // Its source's slot is left over from a promotion, and so is one that has fallen silent in
+        // an earlier epoch.
         let epoch = volume.position.unwrap_or_default().epoch;
         slots.retain(|status| {
             let is_silent = u128::from(status.silent_ms) > MIRROR_SILENT_AFTER.as_millis();
             status.slot.as_ref().is_some_and(|slot| {
                 let is_old = is_silent && slot.applied.unwrap_or_default().epoch < epoch;
-                slot.cluster_id != 0 && slot.cluster_id != mirror.source_cluster && !is_old
+                let is_mirrors = ![0, mirror.source_cluster].contains(&slot.cluster_id) && !is_old;
+                is_mirrors || slot.is_hold() && !slot.replicated
             })
         });
     }
     let slots: Vec<_> = slots.into_iter().filter_map(|it| it.slot).collect();
-    let is_hold = |slot: &&v1::MirrorSlot| slot.applied == Some(v1::MirrorSlot::HAS_ALL_LOG);
-    if let Some(hold) = slots.iter().find(is_hold) {
+    if let Some(hold) = slots.iter().find(|it| it.is_hold()) {
         let why = format!(
             "the dump `{}` holds the objects of {}",
             hold.name, target.volume

@@ -8,6 +8,7 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, MirrorSlot};
 use heliofs_sdk::internal::{BUILD, Target, While};
 use heliofs_sdk::{Error, Result};
+use meta_client::VolumeCopy;
 use meta_core::records::{HeadRecord, Record};
 use prost::Message;
 use serde::Serialize;
@@ -109,9 +110,11 @@ pub async fn dump(
     if let Some(name) = &options.hold {
         hold(target, name).await?;
     }
-    store_all(target, progress).await?;
+    let moment = unstored::Moment::new(target).await?;
+    let copy = begin_copy(&moment, target, progress).await;
+    moment.end().await;
     let begun = Instant::now();
-    let written = write(options, target, to, progress).await?;
+    let written = write(options, target, copy?, to, progress).await?;
     if let Some(name) = &options.hold {
         // What only the dump before needed goes.
         hold_from(target, name, written.volume, written.position).await?;
@@ -127,18 +130,38 @@ pub async fn dump(
     })
 }
 
-/// What was closed anywhere is whole in the dump. While a mount can't store its data a dump is wanted all the same.
-async fn store_all(target: &Target, progress: &dyn Progress) -> Result<()> {
-    let session = target.session(true).await?;
-    let stored = unstored::store_all(&session, |what| progress.note(&what)).await;
-    session.detach().await;
-    if let Err(failure) = stored {
-        progress.note(&format!(
-            "note: the dump lacks data that is not stored yet: {}",
-            failure.message()
-        ));
+/// Begins a copy in which all that was closed or synced anywhere is whole. While a mount cannot
+/// store its data, a dump is wanted all the same.
+async fn begin_copy(
+    moment: &unstored::Moment,
+    target: &Target,
+    progress: &dyn Progress,
+) -> Result<Begun> {
+    loop {
+        let prepared = moment.prepare(|what| progress.note(&what)).await;
+        if let Err(failure) = &prepared {
+            progress.note(&format!(
+                "note: the dump lacks data that is not stored yet: {}",
+                failure.message()
+            ));
+        }
+        let mut copy = target.cluster.copy_volume(&target.volume).await?;
+        let begin = copy.next().await?.and_then(|frame| frame.begin);
+        let begin = begin.ok_or_else(broken)?;
+        if prepared.is_err() || moment.has_lasted().await? {
+            return Ok(Begun { copy, begin });
+        }
     }
-    Ok(())
+}
+
+fn broken() -> Error {
+    Error::new("the metadata stream ended early").hint("try again")
+}
+
+/// A copy of the records, and its first message.
+struct Begun {
+    copy: VolumeCopy,
+    begin: v1::CopyBegin,
 }
 
 /// Keeps what is freed from now on, without the log that a mirror would need. What an earlier dump holds under this name stays.
@@ -146,7 +169,7 @@ async fn hold(target: &Target, name: &str) -> Result<()> {
     let slots = target.cluster.list_slots(Some(&target.volume)).await?;
     let mut slots = slots.into_iter().filter_map(|status| status.slot);
     match slots.find(|slot| slot.name == name) {
-        Some(slot) if slot.applied == Some(MirrorSlot::HAS_ALL_LOG) => return Ok(()),
+        Some(slot) if slot.is_hold() => return Ok(()),
         Some(_) => {
             return Err(
                 Error::new(format!("{name} is a mirror of {}", target.volume))
@@ -188,15 +211,12 @@ struct Written {
 async fn write(
     options: &DumpOptions,
     target: &Target,
+    Begun { mut copy, begin }: Begun,
     to: Destination,
     progress: &dyn Progress,
 ) -> Result<Written> {
     let writing = format!("write to {}", to.shown);
-    let broken = || Error::new("the metadata stream ended early").hint("try again");
     let nodes = target.cluster.status().await?.nodes;
-    let mut copy = target.cluster.copy_volume(&target.volume).await?;
-    let begin = copy.next().await?.and_then(|frame| frame.begin);
-    let begin = begin.ok_or_else(broken)?;
     let volume = begin.volume.unwrap_or_default();
     let position = begin.position.map(Position::from).unwrap_or_default();
     let writer = match to.sink {

@@ -122,7 +122,6 @@ pub fn open(
     options: &StoreOptions,
 ) -> Result<Buckets> {
     let prefix = &welcome.prefix;
-    let recorded = welcome.second.as_ref();
     let options = StoreOptions {
         registry: None,
         hedge_after: None,
@@ -134,7 +133,7 @@ pub fn open(
         second: Bucket::open(second, prefix, &options)?,
         own_uuid: storage.uuid.clone(),
         second_uuid: second.uuid.clone(),
-        second_recorded: recorded.is_some_and(|recorded| recorded.bucket == second.bucket),
+        second_recorded: is_recorded(welcome, second),
     })
 }
 
@@ -161,7 +160,12 @@ pub async fn check_source_bucket(
 
 /// See [`check_source_bucket`].
 pub(crate) fn needs_check(welcome: &Welcome, second: &StorageConfig) -> bool {
-    welcome.mirror || (welcome.second.as_ref()).is_none_or(|it| it.bucket != second.bucket)
+    welcome.mirror || !is_recorded(welcome, second)
+}
+
+/// Whether this is the address that the cluster has for the source bucket.
+pub(crate) fn is_recorded(welcome: &Welcome, second: &StorageConfig) -> bool {
+    (welcome.second.as_ref()).is_some_and(|it| it.bucket == second.bucket)
 }
 
 /// Like [`check_source_bucket`], whatever the address is.

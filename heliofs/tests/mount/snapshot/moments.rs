@@ -7,13 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::cluster::HELIOFS;
-use crate::support::{Cluster, Mount, Process, scratch, wait_for};
+use crate::support::{BACKUP, Cluster, Mount, Process, Ran, scratch, wait_for};
 
-#[test]
-#[ignore = "needs root and FUSE"]
-fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
+/// Runs `command` with ten names beside a database on a mount with writeback. `copy_of` returns the
+/// database's directory in what the command has made, and the mount that shows it.
+fn assert_no_data_is_ahead_of_its_staged_log(
+    command: impl Fn(&Cluster, &str, &str) -> Ran,
+    copy_of: impl Fn(&Cluster, &str) -> (Mount, String),
+) {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file("vol", &[]);
+    cluster.format_file("vol", &[BACKUP]);
     let cache = scratch();
     let url = cluster.volume_url("vol");
     let writer = Mount::at(
@@ -36,7 +39,7 @@ fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
     transact(1);
     let (stop, names) = (
         AtomicBool::new(false),
-        Vec::from_iter((0..10).map(|it| it.to_string())),
+        Vec::from_iter((0..10).map(|it| format!("copy-{it}"))),
     );
     let results = std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -44,21 +47,38 @@ fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
                 .take_while(|_| !stop.load(Ordering::Relaxed))
                 .for_each(transact)
         });
-        let create =
-            |name: &String| cluster.run(&["snapshot", "create", &url, "/db", "--name", name]);
+        let create = |name: &String| command(&cluster, &url, name);
         let results = Vec::from_iter(names.iter().map(create));
         stop.store(true, Ordering::Relaxed);
         results
     });
-    let reader = cluster.mount("vol");
     for (name, result) in names.iter().zip(results) {
         result.success();
+        let (reader, db) = copy_of(&cluster, name);
         let [log, data] = ["log", "data"].map(|file| {
-            let bytes = fs::read(reader.join(format!(".snapshots/{name}/{file}"))).unwrap();
+            let bytes = fs::read(reader.join(format!("{db}/{file}"))).unwrap();
             u64::from_be_bytes(*bytes.first_chunk().unwrap())
         });
         assert!((data..=data + 1).contains(&log), "log {log}, data {data}");
     }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_snapshot_has_data_that_is_ahead_of_its_staged_log() {
+    assert_no_data_is_ahead_of_its_staged_log(
+        |cluster, url, name| cluster.run(&["snapshot", "create", url, "/db", "--name", name]),
+        |cluster, name| (cluster.mount("vol"), format!(".snapshots/{name}")),
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_mark_has_data_that_is_ahead_of_its_staged_log() {
+    assert_no_data_is_ahead_of_its_staged_log(
+        |cluster, url, name| cluster.run(&["backup", "mark", url, name]),
+        |cluster, name| (Mount::of(cluster, "vol", &["--at", name]), "db".to_owned()),
+    );
 }
 
 #[test]

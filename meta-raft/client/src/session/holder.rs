@@ -6,6 +6,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, request::Body};
 
 use super::shared::wake;
+use super::state::Wish;
 use super::{Recalled, Session};
 use crate::error::ClientError;
 
@@ -94,6 +95,15 @@ impl Session {
             self.recall(Recalled { ino, grant });
         }
         Ok((grant != 0).then_some(grant))
+    }
+
+    /// Asks for the delegation of a file that is open for writing. If it is granted, returns a
+    /// position since which no other client has changed the file.
+    #[doc(hidden)]
+    pub async fn ask_for_delegation(&self, ino: Ino) -> Result<Option<u64>, ClientError> {
+        let (_, at) = self.open_with(ino, 0, true, Wish::Delegation).await?;
+        self.release(ino);
+        Ok(self.owes_write_lease(ino).then_some(at.seq))
     }
 
     /// While this is set, opens do not wait for other clients' unflushed data, so their extents

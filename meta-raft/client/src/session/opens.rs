@@ -20,7 +20,8 @@ struct OpenInode {
     is_inherited: bool,
     /// A deferred create will register it. An `Open` could arrive before the file exists.
     is_expected: bool,
-    /// One of its opens was for writing. That holds until the last one is released.
+    /// One of its opens was for writing. That holds until the last one is released, or
+    /// until [`Opens::end_writing`].
     may_write: bool,
 }
 
@@ -321,6 +322,12 @@ impl Opens {
     pub(super) fn note_writer(&mut self, ino: u64) -> bool {
         let open = self.inodes.get_mut(&ino);
         open.is_some_and(|open| !std::mem::replace(&mut open.may_write, true))
+    }
+
+    /// Nothing is written until the next open for writing. Returns whether that is new.
+    pub(super) fn end_writing(&mut self, ino: u64) -> bool {
+        let open = self.inodes.get_mut(&ino).filter(|it| !it.is_expected);
+        open.is_some_and(|open| std::mem::take(&mut open.may_write))
     }
 
     pub(super) fn may_write(&self, ino: u64) -> bool {

@@ -66,6 +66,8 @@ pub(super) enum Wish {
     SpeculativeLease,
     /// A writer's report of its file, instead of its flush.
     Report,
+    /// The delegation of a file that is open already.
+    Delegation,
 }
 
 /// An unanswered request.
@@ -134,6 +136,7 @@ enum Out {
     Request(u64),
     /// An inode, and the registration's number.
     Release(u64, u64),
+    EndWriting(u64),
     ReturnLease(Recalled),
     ReturnReadLease(u64),
     Cancel(u64),
@@ -378,7 +381,11 @@ impl State {
         now: Instant,
     ) -> Result<Ticket, ClientError> {
         let (ino, extents_max) = (open.ino, open.extents_max);
-        let ticket = self.opens.add(ino);
+        let ticket = match self.opens.add(ino) {
+            // No other request is granted one.
+            Ticket::Read if wish == Wish::Delegation => Ticket::Open,
+            ticket => ticket,
+        };
         if open.write && ticket != Ticket::Wait {
             self.opens.note_writer(ino);
         }
@@ -410,6 +417,13 @@ impl State {
     pub(super) fn continue_writing(&mut self, ino: u64, now: Instant) {
         if self.opens.note_writer(ino) {
             self.meet(Need::Register, ino, now);
+        }
+    }
+
+    /// See `Session::end_writing`.
+    pub(super) fn end_writing(&mut self, ino: u64) {
+        if self.opens.end_writing(ino) {
+            self.push(Out::EndWriting(ino));
         }
     }
 

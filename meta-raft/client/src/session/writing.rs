@@ -40,6 +40,14 @@ impl Session {
         wake(state);
     }
 
+    /// Reports that a file stays open only for reading, and that all its data is committed. Other
+    /// clients then no longer wait for this one. No open for writing may be under way.
+    pub fn end_writing(&self, ino: Ino) {
+        let mut state = self.shared().state.lock();
+        state.end_writing(ino.0);
+        wake(state);
+    }
+
     /// What was written before `asked` came is committed, or cannot be because of `error`.
     pub fn flushed(&self, asked: FlushRequest, error: FsError) {
         let mut state = self.shared().state.lock();

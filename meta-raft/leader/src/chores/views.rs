@@ -12,20 +12,14 @@ use crate::Pinned;
 #[derive(Default)]
 pub struct Views {
     pinned: BTreeMap<(u64, u64), Arc<dyn Pinned>>,
-    /// By keeper.
-    pauses: BTreeMap<u64, Pause>,
-}
-
-struct Pause {
-    session: u64,
-    /// The sessions whose delegations it has recalled.
-    recalled: BTreeSet<u64>,
+    /// Each with the sessions whose delegations it has recalled.
+    pauses: BTreeMap<(u64, u64), BTreeSet<u64>>,
 }
 
 impl Views {
     /// Returns the view of the keeper `ino`. A repeated request gets the first one again.
     pub(crate) fn pin(&mut self, session: u64, ino: u64, view: Arc<dyn Pinned>) -> Arc<dyn Pinned> {
-        self.pauses.remove(&ino);
+        self.pauses.remove(&(session, ino));
         Arc::clone(self.pinned.entry((session, ino)).or_insert(view))
     }
 
@@ -37,15 +31,14 @@ impl Views {
 
     /// Whether this leader has paused staging for the keeper `ino`, or has pinned its view.
     pub fn knows(&self, session: u64, ino: u64) -> bool {
-        self.pauses.contains_key(&ino) || self.pinned.contains_key(&(session, ino))
+        self.pauses.contains_key(&(session, ino)) || self.pinned.contains_key(&(session, ino))
     }
 
     /// Pauses staging for the keeper `ino`. Returns whether that is new.
     pub(crate) fn pause(&mut self, session: u64, ino: u64) -> bool {
         let is_new = !self.knows(session, ino);
         if is_new {
-            let recalled = BTreeSet::new();
-            self.pauses.insert(ino, Pause { session, recalled });
+            self.pauses.insert((session, ino), BTreeSet::new());
         }
         is_new
     }
@@ -54,16 +47,17 @@ impl Views {
         !self.pauses.is_empty()
     }
 
-    /// Returns whether the pause of the keeper `ino` has yet to recall the delegations of `holder`.
-    pub(crate) fn begin_recall(&mut self, ino: u64, holder: u64) -> bool {
-        let pause = self.pauses.get_mut(&ino);
-        pause.is_some_and(|it| it.recalled.insert(holder))
+    /// Returns whether the pause of this session and keeper has yet to recall the delegations of `holder`.
+    pub(crate) fn begin_recall(&mut self, pause: (u64, u64), holder: u64) -> bool {
+        let recalled = self.pauses.get_mut(&pause);
+        recalled.is_some_and(|it| it.insert(holder))
     }
 
     /// Ends the views and pauses whose keepers their sessions no longer have open.
     pub(crate) fn retain(&mut self, is_open: impl Fn(u64, u64) -> bool) {
         self.pinned
             .retain(|(session, ino), _| is_open(*session, *ino));
-        self.pauses.retain(|ino, it| is_open(it.session, *ino));
+        self.pauses
+            .retain(|(session, ino), _| is_open(*session, *ino));
     }
 }

@@ -185,11 +185,12 @@ impl VolumeState {
         is_open.then(|| self.views.pause(session, keeper))
     }
 
-    /// Like [`VolumeState::unstored_among`] during the pause of `keeper`. A mount that may stage counts
+    /// Like [`VolumeState::unstored_among`] during the `pause` of a session and keeper. A mount that may stage counts
     /// until it has also returned its delegations, and no other mount counts.
     pub(crate) fn staging_among(
         &mut self,
-        (keeper, call): (u64, u64),
+        pause: (u64, u64),
+        call: u64,
         wanted: impl Fn(u64) -> bool,
         now: Instant,
     ) -> Vec<(u64, v1::Unstored)> {
@@ -200,7 +201,7 @@ impl VolumeState {
         let staging: BTreeSet<u64> = staging.map(|(id, _)| *id).collect();
         let mut left = self.unstored_among(call, |it| staging.contains(&it), now);
         for session in staging {
-            if self.views.begin_recall(keeper, session) {
+            if self.views.begin_recall(pause, session) {
                 self.recalling().ask_for_all(session);
             }
             if self.grants.debts.requests.owes_delegation(session)

@@ -35,11 +35,8 @@ impl VolumeState {
             .recalls
             .return_earlier(requests, session, ino);
         self.writers.remove(session, ino);
-        if self.opens.release(session, ino, last) {
-            self.freed(&[ino])
-        } else {
-            Wake::default()
-        }
+        let is_free = self.opens.release(session, ino, last);
+        self.freed(is_free.then_some(ino).as_slice())
     }
 
     /// Keeps `view` for as long as the session has `ino` open, and returns the position of that

@@ -506,6 +506,7 @@ impl AdminService {
                 epoch => epoch,
             },
             fence: ask.fence,
+            checks_formers: !ask.forced,
         };
         match self.change(&ask.volume, Op::MirrorPromote(promote)).await? {
             LocalReply::Replayed(position) => {

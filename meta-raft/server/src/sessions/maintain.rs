@@ -75,10 +75,7 @@ pub(super) async fn serve(
                 };
                 // After the records and the queue, which a load replaces together with this.
                 let is_retained = retention.may_need(segment, epoch)
-                    || claim == Claim::Closed
-                        && state
-                            .mirror_backup(id)
-                            .is_some_and(|it| it.needs_unqueued());
+                    || claim == Claim::Closed && state.needs_unqueued(id);
                 Ok(match claim {
                     Claim::Live => v1::SegmentState::Live,
                     _ if waits => v1::SegmentState::Deleting,
@@ -181,6 +178,7 @@ pub(super) async fn serve(
             Err(error) => return Ok(refusal(error)),
         },
         Ask::StoreAll(mut ask) => {
+            let mut began_pause = false;
             if ask.keeper != 0 {
                 let Some(is_new) = volume.soft().pause_staging(session, ask.keeper) else {
                     return Ok(refusal(FsError::Changed));
@@ -189,10 +187,14 @@ pub(super) async fn serve(
                 if is_new {
                     (ask.call, ask.sessions) = (0, Vec::new());
                 }
+                began_pause = is_new;
             }
             let wait = Duration::from_millis(ask.wait_ms.into()).min(STORE_WAIT_MAX);
             let until = Instant::now() + wait;
-            Answer::Stored(gather::store_for_copy(volume, &ask, until).await?)
+            Answer::Stored(v1::StoredAll {
+                began_pause,
+                ..gather::store_for_copy(volume, session, &ask, until).await?
+            })
         }
     };
     let answer = Some(answer);

@@ -20,6 +20,15 @@ impl State {
         self.lock_volume(volume)?.backup.mirror.clone()
     }
 
+    /// Whether that backup or a held dump may need objects that a load has taken from the deletion
+    /// queue.
+    pub(crate) fn needs_unqueued(&self, volume: VolumeId) -> bool {
+        self.lock_volume(volume).is_some_and(|known| {
+            (known.backup.mirror.as_ref()).is_some_and(|it| it.needs_unqueued())
+                || known.slots.values().any(|it| it.needs_unqueued())
+        })
+    }
+
     /// The `began` of that backup's open set.
     #[doc(hidden)]
     pub fn open_set(&self, volume: VolumeId) -> Option<i64> {
@@ -68,7 +77,7 @@ impl State {
         let mut retention = query::retention(&self.view(), volume)?;
         for slot in self.slots(volume) {
             let is_known = retention.holds.iter().any(|hold| hold.name == slot.name);
-            if slot.applied == Some(v1::MirrorSlot::HAS_ALL_LOG) && !is_known {
+            if slot.is_hold() && !is_known {
                 retention.holds.push(v1::Moment {
                     position: slot.oldest,
                     time: slot.reported,

@@ -175,7 +175,7 @@ impl Swift {
         let is_directory = object.attr.kind() == FileKind::Directory;
         let size = object.attr.size;
         if !object.has_md5() && asking.asks("multipart-manifest") == "get" {
-            return Ok(manifests::without_segments());
+            return Ok(manifests::of(&object));
         }
         let text = |name: &str| {
             let value = object.meta.get(name)?;

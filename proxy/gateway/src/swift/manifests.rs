@@ -1,7 +1,10 @@
 //! Large objects that a client has put in segments: its manifest makes one file of them, which shares their data.
 //!
-//! Clients compare a download with its ETag unless it is called a large object. So every file whose ETag is no MD5 is called one, with no
-//! segments: there are none that it needs, and none to delete with it.
+//! Clients compare a download with its ETag unless it is called a large object. So every file whose ETag is no MD5 is called one.
+//! Clients also compare a local file with the manifest, and delete the segments that it names. It therefore names one *placeholder*, which
+//! has the file's size and does not exist.
+
+use std::sync::LazyLock;
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -9,11 +12,12 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, TryStreamExt};
 use md5::{Digest, Md5};
 use serde::Deserialize;
+use serde_json::json;
 
 use super::content::{condition, created, kept, plain, typed};
 use super::{Answer, Asking, Refusal, Swift};
 use crate::objects::body::TOO_SLOW;
-use crate::objects::name::hex;
+use crate::objects::name::{UPLOADS, hex, unescape};
 use crate::objects::{Error, New, Object, SILENCE_MAX};
 
 /// As `/info` says them.
@@ -21,6 +25,11 @@ pub(super) const SEGMENTS_MAX: usize = 1000;
 pub(super) const BYTES_MAX: usize = 8 << 20;
 
 pub(super) const IS_LARGE: &str = "x-static-large-object";
+
+/// No object can have this name, in whichever container.
+static PLACEHOLDER: LazyLock<String> = LazyLock::new(|| format!("/none/{UPLOADS}"));
+
+const JSON: &str = "application/json; charset=utf-8";
 
 /// Segments that are looked at, at once.
 const AT_ONCE: usize = 32;
@@ -39,15 +48,26 @@ fn wrong(why: String) -> Refusal {
 }
 
 /// The manifest of a file.
-pub(super) fn without_segments() -> Response {
-    (
-        [
-            ("content-type", "application/json; charset=utf-8"),
-            (IS_LARGE, "True"),
-        ],
-        "[]",
-    )
-        .into_response()
+pub(super) fn of(object: &Object) -> Response {
+    let segments = json!([{"name": *PLACEHOLDER, "bytes": object.attr.size, "hash": object.etag}]);
+    let headers = [("content-type", JSON), (IS_LARGE, "True")];
+    (headers, segments.to_string()).into_response()
+}
+
+/// Accepts a bulk deletion of only the placeholder, which follows the deletion of its file.
+pub(super) async fn delete_placeholder(body: Body) -> Option<Response> {
+    let body = axum::body::to_bytes(body, 4 * PLACEHOLDER.len());
+    let body = tokio::time::timeout(SILENCE_MAX, body).await.ok()?.ok()?;
+    let name = unescape(str::from_utf8(&body).ok()?.trim())?;
+    let report = json!({
+        "Number Deleted": 1,
+        "Number Not Found": 0,
+        "Response Status": "200 OK",
+        "Response Body": "",
+        "Errors": [],
+    });
+    let is_placeholder = name.trim_start_matches('/') == &PLACEHOLDER[1..];
+    is_placeholder.then(|| ([("content-type", JSON)], report.to_string()).into_response())
 }
 
 impl Swift {

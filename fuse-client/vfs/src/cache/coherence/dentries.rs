@@ -6,7 +6,7 @@
 //! local operation may hold while it waits for that other host. The timeout ends such a cycle, and
 //! the directory then counts as contended, so that the cycle does not form again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -90,7 +90,14 @@ struct Node {
     former_names: Vec<Bytes>,
     directory: Option<Box<Directory>>,
     /// The last attributes that the kernel was told, except for regular files.
-    attr: Option<Box<v1::Attr>>,
+    attr: Option<Box<Told>>,
+}
+
+#[derive(Default)]
+struct Told {
+    last: v1::Attr,
+    /// A call may have been checked against one of these just before the kernel got `last`.
+    former_owners: BTreeSet<u32>,
 }
 
 /// See the module. It has one node for each inode in the kernel's cache.
@@ -382,13 +389,22 @@ impl Dentries {
         if attr.kind() != FileKind::File
             && let Some(node) = self.0.get_mut(&attr.ino)
         {
-            **node.attr.get_or_insert_default() = *attr;
+            if let Some(told) = node.attr.as_mut().filter(|it| it.last.uid != attr.uid) {
+                told.former_owners.insert(told.last.uid);
+            }
+            node.attr.get_or_insert_default().last = *attr;
         }
     }
 
     /// The last attributes that the kernel was told of an inode that is not a regular file.
     pub(crate) fn attr(&self, ino: u64) -> Option<v1::Attr> {
-        self.0.get(&ino)?.attr.as_deref().copied()
+        Some(self.0.get(&ino)?.attr.as_ref()?.last)
+    }
+
+    /// Whether the kernel was never told that `uid` owns such an inode, as far as that is known.
+    pub(super) fn has_never_owned(&self, ino: u64, uid: u32) -> bool {
+        let told = self.0.get(&ino).and_then(|node| node.attr.as_ref());
+        told.is_some_and(|it| it.last.uid != uid && !it.former_owners.contains(&uid))
     }
 
     pub(super) fn given(&mut self, ino: u64) {
@@ -441,6 +457,22 @@ mod tests {
         let until = dentries.stale_until(1, now).unwrap();
         assert!(until > now + SECOND);
         assert_eq!(dentries.stale_until(1, until), None);
+    }
+
+    #[test]
+    fn a_former_owner_of_a_directory_is_remembered() {
+        let (mut dentries, _) = with_entry(true);
+        assert!(!dentries.has_never_owned(7, 1000), "nothing is known");
+        for uid in [1000, 0] {
+            dentries.keep_attr(&v1::Attr {
+                ino: 7,
+                kind: FileKind::Directory.into(),
+                uid,
+                ..Default::default()
+            });
+        }
+        let never = [0, 1000, 1001].map(|uid| dentries.has_never_owned(7, uid));
+        assert_eq!(never, [false, false, true]);
     }
 
     #[test]

@@ -64,6 +64,8 @@ pub(crate) struct View {
     pub(crate) access: Option<Access>,
     /// The permissions that are on their way to the kernel under the inode lock.
     access_if_taken: Option<Access>,
+    /// Its link count is at least this.
+    links: u32,
     is_doubted: bool,
     version: Version,
     /// The last size that the mount itself has tried to give to the kernel.
@@ -98,6 +100,7 @@ impl Default for View {
             most: u64::MAX,
             access: None,
             access_if_taken: None,
+            links: 0,
             is_doubted: true,
             version: Version::default(),
             offered: 0,
@@ -150,6 +153,17 @@ impl View {
 
     pub(crate) fn has_access(&self, attr: &v1::Attr) -> bool {
         self.access == access(attr)
+    }
+
+    /// Whether the kernel has, or takes from a reply with `attr`, what it uses without asking: the
+    /// owner, and a link count that no local removal brings to zero while the file has a name.
+    pub(crate) fn is_usable(&self, attr: &v1::Attr) -> bool {
+        self.equals(attr) || self.has_access(attr) && self.links >= attr.nlink
+    }
+
+    /// A local call removes one of the file's names.
+    pub(crate) fn unlinked(&mut self) {
+        self.links = self.links.saturating_sub(1);
     }
 
     /// Whether a reply with `attr` would leave the kernel's size and permissions as they are.
@@ -222,7 +236,7 @@ impl View {
         self.extending(attr.size);
         self.refills.forget_reads();
         (self.least, self.most, self.access) = (attr.size, attr.size, access(attr));
-        self.access_if_taken = None;
+        (self.access_if_taken, self.links) = (None, attr.nlink);
     }
 
     /// The kernel may or may not get `size`.
@@ -281,6 +295,7 @@ impl View {
     /// The kernel has taken `attr`, which was read after `since`.
     pub(crate) fn confirm(&mut self, attr: &v1::Attr, since: Version) {
         self.access = self.access_if_taken.take().or(self.access);
+        self.links = attr.nlink;
         if !self.has_changed_locally(since) {
             self.access = access(attr);
             // A short read or another offer may have lowered the size again.

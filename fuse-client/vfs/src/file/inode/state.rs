@@ -18,6 +18,8 @@ use crate::file::unflushed::Unflushed;
 pub(crate) struct FileState {
     /// File handles of this mount.
     pub(crate) handles: u32,
+    /// Those of them that can write, including the ones that are being opened.
+    pub(crate) writers: u32,
     /// Handles that were closed while the file was dirty. Their opens at the server end after that.
     pub(crate) owed_releases: u32,
     /// It has no name any more, so its data can be discarded once nobody here has it open.
@@ -54,9 +56,18 @@ pub(crate) struct Mapping {
     pub(crate) closed_at: Option<Instant>,
     /// The dirty data includes such a page.
     has_data: bool,
+    /// The calls that are taking pages from the kernel, in order to flush them.
+    pub(crate) collectors: u32,
+    /// Such a page has made the file dirty, and its reply is yet to wait for a new modification time.
+    pub(crate) must_touch: bool,
 }
 
 impl Mapping {
+    /// Whether a page that comes now may be the last thing that its program waits for.
+    pub(crate) fn may_be_ending(&self) -> bool {
+        self.closed_at.is_some() && self.collectors == 0
+    }
+
     /// The kernel has written a mapped page.
     pub(crate) fn page_written(&mut self, now: Instant) {
         if self.closed_at.is_some() {

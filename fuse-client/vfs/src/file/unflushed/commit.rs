@@ -89,8 +89,10 @@ impl Unflushed {
         if is_committed {
             self.stored(flush.sealed);
             self.health.reset();
+            self.awaited_since = None;
             self.is_late &= !flush.is_late;
             self.is_in_progress |= self.departures == flush.departures;
+            self.covered_departures = self.covered_departures.max(flush.departures);
         } else {
             self.pieces.hide(flush.hidden);
         }

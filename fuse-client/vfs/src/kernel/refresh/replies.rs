@@ -10,6 +10,8 @@ use tokio::time::timeout;
 use super::Refresher;
 use crate::cache::coherence::view::Writer;
 use crate::errno::FsResult;
+use crate::file::inode::Inode;
+use crate::process::asks_not_to_append;
 use crate::types::Entry;
 
 /// How long a query waits for a refresh. Its caller may hold a kernel lock that the probe needs, as
@@ -37,7 +39,7 @@ pub enum Query {
 }
 
 impl Refresher {
-    /// Call it just before a reply with `attr`. Returns false if the kernel keeps other permissions.
+    /// Call it just before a reply with `attr`. Returns false if the kernel needs a lookup first.
     pub fn screen(&self, attr: &v1::Attr, recipient: Recipient) -> bool {
         let (coherence, ino) = (&self.cx.coherence, attr.ino);
         if attr.kind() != FileKind::File
@@ -55,18 +57,18 @@ impl Refresher {
                 view.doubt();
             });
         }
-        self.view(ino, |view| view.has_access(attr))
+        self.view(ino, |view| view.is_usable(attr))
     }
 
     /// Prepares the kernel for the reply to a LOOKUP. It asks again before it uses the size, but
-    /// not before it compares the owner.
+    /// not before it compares the owner or the link count.
     pub async fn before_entry(self: &Arc<Self>, attr: &v1::Attr) {
         let differs = || {
             self.cx
                 .coherence
                 .views
                 .get(attr.ino)
-                .is_some_and(|it| !it.has_access(attr))
+                .is_some_and(|it| !it.is_usable(attr))
         };
         if attr.kind() == FileKind::File && differs() {
             self.refresh_for_query(attr.ino).await;
@@ -120,10 +122,15 @@ impl Refresher {
         refreshed == Ok(Ok(()))
     }
 
-    /// Whether a write at `offset` can be an append, which the kernel makes at its size. A
-    /// descriptor with O_APPEND also writes elsewhere, if the call has RWF_NOAPPEND.
-    pub fn may_be_append(&self, ino: u64, offset: u64) -> bool {
-        self.view(ino, |view| !view.rules_out(offset))
+    /// Whether `thread`'s write at `offset` can be an append, which the kernel makes at its size. A
+    /// descriptor with O_APPEND also writes elsewhere if the call has RWF_NOAPPEND, which FUSE does
+    /// not report.
+    pub fn may_be_append(&self, inode: &Inode, offset: u64, thread: u32) -> bool {
+        if self.view(inode.ino, |view| view.rules_out(offset)) {
+            return false;
+        }
+        let is_at_end = offset == inode.state().size();
+        is_at_end || !asks_not_to_append(thread)
     }
 
     /// A write through `handle` may raise the kernel's size to `end`.

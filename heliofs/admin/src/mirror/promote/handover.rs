@@ -56,6 +56,8 @@ pub(super) async fn expect_dead(
     );
     match guard::presence(source, volume).await {
         Presence::Present(theirs) if is_circular(&theirs, own, head.into()) => Ok(()),
+        // It was formatted again, so nobody writes the mirrored volume there.
+        Presence::Present(theirs) if theirs.id != here.id && !mirror.was_handed_over() => Ok(()),
         // It has stopped for good, and knows no successor.
         Presence::Present(theirs)
             if theirs

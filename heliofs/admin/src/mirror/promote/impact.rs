@@ -207,7 +207,7 @@ impl Impact {
             .filter_map(|it| it.slot)
             .filter(|it| it.name != own && !it.replicated)
         {
-            if slot.applied == Some(v1::MirrorSlot::HAS_ALL_LOG) {
+            if slot.is_hold() {
                 self.add(
                     "dump-hold",
                     &slot.name,

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
-use heliofs_sdk::internal::VolumePath;
+use heliofs_sdk::internal::{Target, VolumePath};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 
@@ -37,12 +38,47 @@ pub(crate) fn show(unstored: &[v1::Unstored]) -> String {
     each.collect::<Vec<_>>().join("; ")
 }
 
-/// Waits until every mount has stored what was closed there before this call, for as long as they are at it. `say` tells people what
-/// they wait for.
-///
-/// Errors: one can't.
-pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result<()> {
-    store(session, (0, 0), say).await
+/// Makes the volume's next positions states that its programs have had. Mounts with writeback
+/// commit their files in any order, so they stage nothing from [`Moment::prepare`] to
+/// [`Moment::end`].
+pub(crate) struct Moment(Session);
+
+impl Moment {
+    /// The pause lasts while this inode is open. Opening it commits nothing.
+    const KEEPER: u64 = Ino::ROOT.0;
+
+    pub(crate) async fn new(target: &Target) -> Result<Self> {
+        Ok(Self(target.session(true).await?))
+    }
+
+    /// Waits until every mount has stored what was closed or synced there before this call. `say`
+    /// tells people what they wait for.
+    ///
+    /// Errors: a mount cannot.
+    pub(crate) async fn prepare(&self, say: impl Fn(String)) -> Result<()> {
+        store(&self.0, (0, 0), &say).await?;
+        self.0.open(Ino(Self::KEEPER), 0, false).await?;
+        pause_staging(&self.0, (0, Self::KEEPER), &say).await
+    }
+
+    /// Whether the pause has lasted since [`Self::prepare`]. It ends with its leader.
+    pub(crate) async fn has_lasted(&self) -> Result<bool> {
+        let ask = v1::StoreAll {
+            keeper: Self::KEEPER,
+            ..v1::StoreAll::default()
+        };
+        match self.0.maintain(Ask::StoreAll(ask)).await {
+            Ok(Answer::Stored(stored)) => Ok(!stored.began_pause),
+            Ok(other) => Err(Error::new(format!("unexpected response {other:?}"))),
+            // A node of an earlier release has no pauses.
+            Err(ClientError::Verdict(FsError::Invalid)) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(crate) async fn end(self) {
+        self.0.detach().await;
+    }
 }
 
 /// Waits until no mount has staged data below the inode `below`. None stages any more until the view
@@ -55,7 +91,7 @@ pub(crate) async fn pause_staging(
     store(session, (below, keeper), say).await
 }
 
-/// Like [`store_all`], but only for the mounts that may hold something back below `path`.
+/// Waits until the mounts that may hold something back below `path` have stored it.
 pub(crate) async fn store_below(
     session: &Session,
     path: &VolumePath,

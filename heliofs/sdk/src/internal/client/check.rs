@@ -35,7 +35,16 @@ pub(super) async fn buckets(
                     return Err(explain(error, own, volume));
                 }
             }
-            (Role::Source, Ok(owner), Some(source)) => copying::expect_owner(owner, &source.uuid)?,
+            (Role::Source, Ok(owner), Some(source)) => {
+                match copying::expect_owner(owner, &source.uuid) {
+                    // The source may have been formatted again, and the mirror is then all that is
+                    // left. Reads verify that each object is of this volume.
+                    Err(error) if copying::is_recorded(welcome, source) => {
+                        tracing::warn!(%error, "only the replica bucket's objects can be read");
+                    }
+                    checked => checked?,
+                }
+            }
             _ => {}
         }
     }

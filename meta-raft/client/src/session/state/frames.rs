@@ -46,6 +46,9 @@ impl State {
                     let body = Some(Body::Release(v1::Release { ino, registration }));
                     frame.requests.push(v1::Request { id, body });
                 }
+                // It must not follow the open of a later writer.
+                Out::EndWriting(ino) if self.opens.may_write(ino) => {}
+                Out::EndWriting(ino) => frame.ended_writes.push(ino),
                 Out::ReturnLease(recall) => {
                     let id = self.next_id;
                     self.next_id += 1;
@@ -74,7 +77,10 @@ impl State {
             frame.proxies = Some(proxies.borrow_and_update().clone());
         }
         frame.activity = self.activity.take_if(|_| frame.ping != 0);
-        let empty = frame.requests.is_empty() && frame.cancels.is_empty() && frame.ping == 0;
+        let empty = frame.requests.is_empty()
+            && frame.cancels.is_empty()
+            && frame.ended_writes.is_empty()
+            && frame.ping == 0;
         (!empty).then_some(frame)
     }
 

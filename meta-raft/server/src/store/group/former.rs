@@ -1,6 +1,6 @@
 //! Holds the objects that kept locations name, and knows which of them the replica bucket has.
 
-use heliofs_proto::ids::{SegmentId, UnixNanos, VolumeId};
+use heliofs_proto::ids::{Position, SegmentId, UnixNanos, VolumeId};
 use heliofs_proto::v1;
 use meta_core::records::{Record, SegmentRecord};
 use meta_core::{Change, keys};
@@ -140,6 +140,34 @@ impl Group<'_, '_> {
             let mut former = kept::decode_former(&value)?;
             former.is_stored = false;
             self.put_former(key, &former);
+        }
+        Ok(())
+    }
+
+    /// Has a copier verify each held object before data returns to it. That return frees the newer
+    /// segment, which may be the only intact one.
+    pub(super) fn doubt_stored_formers(
+        &mut self,
+        volume: VolumeId,
+        at: Position,
+    ) -> Result<(), ApplyError> {
+        for (key, value) in self.kept_in(volume, local::all_former(volume))? {
+            let mut former = kept::decode_former(&value)?;
+            let Some(segment) = former.segment.filter(|_| former.is_stored) else {
+                continue;
+            };
+            former.is_stored = false;
+            self.put_former(key, &former);
+            let unchecked = v1::MissingSegment {
+                since: Some(at.into()),
+                length: segment.length,
+                checksum: segment.checksum,
+                look: true,
+                freed: former.is_freed.then(|| at.into()),
+                ..v1::MissingSegment::default()
+            };
+            let old = self.missing(volume, SegmentId(segment.id))?;
+            self.set_missing(volume, SegmentId(segment.id), old.as_ref(), Some(unchecked));
         }
         Ok(())
     }

@@ -139,7 +139,7 @@ impl Group<'_, '_> {
     }
 
     /// Below such a feature version, the cluster may have nodes that keep less.
-    fn has_level(&self, volume: VolumeId, level: u32) -> Result<bool, ApplyError> {
+    pub(super) fn has_level(&self, volume: VolumeId, level: u32) -> Result<bool, ApplyError> {
         let settings = query::settings(&self.overlay, volume)?;
         Ok(settings.is_some_and(|it| it.core_level >= level))
     }

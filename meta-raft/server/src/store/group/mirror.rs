@@ -272,6 +272,9 @@ impl<'e> Group<'_, 'e> {
         if std::mem::take(&mut known.copies.on_demand) {
             self.copies_changed.insert(volume);
         }
+        if promote.checks_formers {
+            self.doubt_stored_formers(volume, head)?;
+        }
         self.left_source(volume, &mirror)?;
         // A copy that is not whole is of a source that is not followed any more.
         self.drop_incoming(volume);
@@ -470,13 +473,20 @@ impl<'e> Group<'_, 'e> {
         let goes_on =
             !forked && at <= head.position && query::other_epoch(&head.epochs, at).is_none();
         let record = follows(&served, &begin, end.load, goes_on);
+        let keeps_holds = self.has_level(volume, Feature::MirrorHolds.version())?;
         self.keep_across_load(&served, goes_on && record.second.is_some())?;
         let before = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
         let mut slots = before.slots;
         for slot in slots.values_mut() {
-            // Its own mirrors have another history, or other places of it.
-            "the volume was reloaded".clone_into(&mut slot.invalid);
-            if !goes_on {
+            let is_kept = keeps_holds && slot.is_hold();
+            if !is_kept {
+                // Its own mirrors have another history, or other places of it.
+                "the volume was reloaded".clone_into(&mut slot.invalid);
+            } else if !goes_on {
+                // Its position says nothing about the new history.
+                slot.oldest = Some(Position::START.into());
+            }
+            if is_kept || !goes_on {
                 (slot.began, slot.confirmed) = (Some(head.position.into()), None);
                 (slot.commit_seqs, slot.commit_times) = Default::default();
             }
