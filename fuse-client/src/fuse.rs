@@ -707,9 +707,10 @@ impl Filesystem for Adapter {
         let mut asked = self.asked(request, Op::Flush, format_args!("{ino}"));
         asked.record = self.unanswered.flush(request, ino, handle, lock_owner);
         let scope = Scope::of(Kind::Close).handle(handle).locks(ino, lock_owner);
+        let thread = request.pid();
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             // A handle that fails may still have locks.
-            let closed = async { fs.close(&*fs.file(handle.0)?).await }.await;
+            let closed = async { fs.kernel_side().close(&*fs.file(handle.0)?, thread).await }.await;
             // After the data: who gets the lock next must see it.
             fs.unlock_process((handle.0, ino.0), lock_owner.0).await?;
             fs.kernel_side().after_close(ino.0).await;

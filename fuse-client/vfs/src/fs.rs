@@ -465,7 +465,7 @@ impl Fs {
     /// close(2) of one of the file's descriptors. Returns when the data is stored and committed.
     /// With [`FsOptions::defer_close`] it may return earlier, under the file's write delegation.
     pub async fn close(&self, file: &FileHandle) -> FsResult<()> {
-        self.kernel.close(file).await
+        self.kernel.close(file, 0).await
     }
 
     /// The last reference to an open file is gone.

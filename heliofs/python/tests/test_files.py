@@ -172,7 +172,10 @@ def test_a_link_does_not_hide_a_replacement_from_an_append(fs, root, alias):
     for appended, replaced in (alias, "log"), ("log", alias):
         with fs.open(f"{root}/{replaced}", "w"), pytest.raises(OSError, match="before you append"):
             fs.open(f"{root}/{appended}", "a")
-        with pytest.raises(OSError, match="open it again"), fs.open(f"{root}/{appended}", "a") as rows:
+        with (
+            pytest.raises(OSError, match="open it again"),
+            fs.open(f"{root}/{appended}", "a") as rows,
+        ):
             fs.pipe(f"{root}/{replaced}", b"new")
             rows.write("row")
 

@@ -204,7 +204,11 @@ fn a_mirror_is_mounted_and_promoted_after_its_source_was_formatted_again() {
     run(&regions.source, "destroy", &["--force", "--yes"]);
     let bucket = regions.bucket("source");
     fs::remove_dir_all(&bucket).unwrap();
-    run(&regions.source, "format", &["--bucket", bucket.to_str().unwrap(), "--no-backup"]);
+    run(
+        &regions.source,
+        "format",
+        &["--bucket", bucket.to_str().unwrap(), "--no-backup"],
+    );
     let read = || {
         let mount = regions.mirror.mount(VOLUME);
         assert!(fs::read(mount.join("7")).unwrap() == noise(200_000, 7));

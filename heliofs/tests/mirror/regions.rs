@@ -204,7 +204,7 @@ fn a_source_that_cannot_read_its_bucket_stops_when_the_promoted_cluster_reaches_
     a.kill_node(0);
     promote(&b, FORCE);
     restart(&mut b);
-    fs::remove_dir_all(a.directory.join("bucket")).unwrap();
+    let _outage = crate::support::Outage::begin(&a.directory.join("bucket"));
     a.start_node(0);
     assert_eq!(
         wait_doing(&a, "handed-over")["source"],

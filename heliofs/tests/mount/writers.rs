@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::process::Command;
 
 use nix::errno::Errno;
@@ -288,29 +288,27 @@ assert read(f'{there}/data') == b'x' * SIZE
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn killed_helpers_do_not_reject_what_their_parent_writes_beside_another_host() {
+fn a_killed_helper_does_not_reject_what_its_parent_writes_beside_another_host() {
     let cluster = without_expiry(1);
-    let script = "
-open('out', 'w').close()
-def work(host, rank):
-    fd = os.open(f'{host}/out', os.O_WRONLY)
-    for piece in range(150):
-        os.pwrite(fd, b'%d' % rank * 4096, (2 * piece + rank) * 4096)
-        if rank:
-            os.fsync(fd)
-            continue
-        if not (helper := os.fork()):
-            signal.pause()
-        os.kill(helper, signal.SIGKILL)
-    os.close(fd)
-if not (other := os.fork()):
-    work(there, 1)
-    os._exit(0)
-work(here, 0)
-assert os.waitpid(other, 0)[1] == 0
-assert read('out') == (b'0' * 4096 + b'1' * 4096) * 150
-";
-    run(script, &cluster.mount("vol"), &cluster.mount("vol"));
+    let here = Mount::of(&cluster, "vol", &["-o", "flush-age=60s,io-timeout=1s"]);
+    let there = cluster.mount("vol");
+    fs::write(there.join("out"), "").unwrap();
+    let open = |mount: &Mount| File::options().write(true).open(mount.join("out")).unwrap();
+    let (mut ours, theirs) = (open(&here), open(&there));
+    let mut helper = Command::new("sleep");
+    let helper = helper.arg("1000").stdout(ours.try_clone().unwrap());
+    let mut helper = helper.spawn().unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    ours.write_all(&noise(300_000, 1)).unwrap();
+    helper.kill().unwrap();
+    helper.wait().unwrap();
+    // A delegation for the helper would keep this waiting for the bucket.
+    theirs.write_all_at(b"end", 300_000).unwrap();
+    theirs.sync_all().unwrap();
+    outage.end();
+    ours.sync_all().unwrap();
+    let expected = [&noise(300_000, 1)[..], b"end"].concat();
+    assert!(fs::read(there.join("out")).unwrap() == expected);
 }
 
 #[test]

@@ -100,6 +100,11 @@ impl KernelSide<'_> {
         self.0.kernel.sync_both_ways(file, self.0.sync(file)).await
     }
 
+    /// Like [`Fs::close`], for a call of `thread`.
+    pub async fn close(self, file: &FileHandle, thread: u32) -> FsResult<()> {
+        self.0.kernel.close(file, thread).await
+    }
+
     /// Commits a write that has asked for O_SYNC or O_DSYNC.
     pub async fn sync_write(self, file: &FileHandle) -> FsResult<()> {
         // The data is in the buffer, so a program that got EINTR would write it twice.

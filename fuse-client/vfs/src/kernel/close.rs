@@ -18,7 +18,8 @@ use crate::file::inode::Inode;
 use crate::process::{process_of, user_of};
 
 impl Kernel {
-    pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
+    /// `thread` is the caller, or 0 if that is not known.
+    pub(crate) async fn close(&self, file: &FileHandle, thread: u32) -> FsResult<()> {
         if file.is_writable {
             self.note_close(&file.inode);
         }
@@ -42,14 +43,19 @@ impl Kernel {
         {
             return Ok(());
         }
-        self.sync_or_protect(file).await
+        self.sync_for(file, thread).await
     }
 
     /// Flushes for a program that may go on to other hosts whatever the result is. If the flush
     /// fails or the program is interrupted, those hosts are made to wait before the program hears it.
     pub(super) async fn sync_or_protect(&self, file: &FileHandle) -> FsResult<()> {
+        self.sync_for(file, 0).await
+    }
+
+    /// The same for a known thread. Its process may only have inherited the descriptor.
+    async fn sync_for(&self, file: &FileHandle, thread: u32) -> FsResult<()> {
         let protect = || async {
-            if file.is_writable {
+            if file.is_writable && !is_bystander(file, thread) {
                 cancel::finish(Box::pin(self.data.protect(&file.inode))).await;
             }
         };
@@ -129,4 +135,15 @@ impl Kernel {
             inode.is_linked.store(true, Ordering::Relaxed);
         }
     }
+}
+
+/// Whether only another process is known to have written through the handle. That one may be
+/// writing beside other hosts, and its own `close` protects its data.
+fn is_bystander(file: &FileHandle, thread: u32) -> bool {
+    let UsedBy::Writer(writer) = *file.used_by.lock() else {
+        return false;
+    };
+    let processes = process_of(writer).zip(process_of(thread));
+    processes.is_some_and(|(writing, closing)| writing != closing)
+        && !file.inode.state().mapping.has_pages
 }

@@ -82,10 +82,12 @@ async fn mark_at(
             ..v1::Moment::default()
         });
         target.cluster.change_backup(&target.volume, mark).await?;
-        if moment.has_lasted().await? {
+        let has_lasted = moment.has_lasted().await;
+        if matches!(has_lasted, Ok(true)) {
             return Ok(());
         }
         unmark(target, name).await?;
+        has_lasted?;
     }
 }
 

@@ -56,6 +56,8 @@ pub(crate) struct Mapping {
     pub(crate) closed_at: Option<Instant>,
     /// The dirty data includes such a page.
     has_data: bool,
+    /// It includes any mapped page, whose process is never known.
+    pub(crate) has_pages: bool,
     /// The calls that are taking pages from the kernel, in order to flush them.
     pub(crate) collectors: u32,
     /// Such a page has made the file dirty, and its reply is yet to wait for a new modification time.
@@ -70,6 +72,7 @@ impl Mapping {
 
     /// The kernel has written a mapped page.
     pub(crate) fn page_written(&mut self, now: Instant) {
+        self.has_pages = true;
         if self.closed_at.is_some() {
             (self.closed_at, self.has_data) = (Some(now), true);
         }
@@ -217,7 +220,7 @@ impl FileState {
             data_seq: self.content.as_ref().map_or(0, |content| content.data_seq),
         };
         self.data.begin(base, stamp, now);
-        self.mapping.has_data = false;
+        (self.mapping.has_data, self.mapping.has_pages) = (false, false);
     }
 
     /// Everything that the server told may be outdated.

@@ -72,6 +72,7 @@ impl Moment {
             Ok(other) => Err(Error::new(format!("unexpected response {other:?}"))),
             // A node of an earlier release has no pauses.
             Err(ClientError::Verdict(FsError::Invalid)) => Ok(true),
+            Err(ClientError::Verdict(FsError::Changed)) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }

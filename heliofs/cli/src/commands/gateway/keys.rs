@@ -62,6 +62,8 @@ impl OfTokens {
             // Only a cluster that is in use notices when the token is replaced.
             self.own = cluster.clone();
         }
+        // Whether keys may write does not wait for the list.
+        self.publish(session);
         match cluster.tokens().await {
             Ok(tokens) => self.tokens = tokens,
             // The gateway's token is for its volume alone.
@@ -70,6 +72,11 @@ impl OfTokens {
                 tracing::warn!(%error, "cannot list the access tokens; the known ones stay in use");
             }
         }
+        self.publish(session)
+    }
+
+    /// Puts the known tokens into use, and returns their names.
+    fn publish(&self, session: &Session) -> String {
         let read_only = self.read_only || !may_write(session);
         let own = Holder {
             secret: secret(self.own.token().secret()),
