@@ -8,20 +8,36 @@ import weakref
 from typing import Any
 
 
+class _Attributes(dict[str, Any]):
+    """An exception's `__dict__`, with an identity that `vars` and `pickle` do not show.
+
+    Built-in exceptions support no weak references, and the next one often gets the same `id`.
+    """
+
+    def __init__(self, attributes: dict[str, Any]) -> None:
+        super().__init__(attributes)
+        self.identity = object()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (), None, None, iter(self.items())
+
+
 class KnownException:
     """Stands for one exception, or for none."""
 
     def __init__(self, exception: BaseException | None) -> None:
+        self._identity = object()
         self._reference: weakref.ref[BaseException] | None = None
-        self._attributes: dict[str, Any] | None = None
         if exception is None:
             return
         try:
             self._reference = weakref.ref(exception)
         except TypeError:
-            # Built-in exceptions support no weak references, and the next one often gets the same
-            # `id`. Their `__dict__` has neither the traceback nor the cause.
-            self._attributes = exception.__dict__
+            if not isinstance(attributes := exception.__dict__, _Attributes):
+                attributes = _Attributes(attributes)
+                # A class with slots may reject an ordinary assignment.
+                BaseException.__setattr__(exception, "__dict__", attributes)
+            self._identity = attributes.identity
 
     def is_other(self, exception: BaseException | None) -> bool:
         """Whether `exception` is an exception, and not the known one."""
@@ -29,4 +45,4 @@ class KnownException:
             return False
         if self._reference is not None:
             return self._reference() is not exception
-        return self._attributes is not exception.__dict__
+        return getattr(exception.__dict__, "identity", None) is not self._identity
