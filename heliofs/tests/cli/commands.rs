@@ -262,7 +262,8 @@ fn up_needs_nothing_and_keeps_what_was_written() {
     let process = start("first");
     fs::write(point.join("file"), vec![9; 100_000]).unwrap();
     stop(process);
-    let process = start("second");
+    start("killed").kill();
+    let process = start("last");
     assert_eq!(fs::read(point.join("file")).unwrap(), vec![9; 100_000]);
     stop(process);
 }

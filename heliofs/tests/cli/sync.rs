@@ -550,3 +550,23 @@ fn a_mirrors_bucket_is_filled_in_advance() {
     assert_eq!(ran["bad_segments"], 0, "{ran}");
     assert!(ran["found_segments"].as_u64().unwrap() > 0, "{ran}");
 }
+
+#[test]
+fn a_check_with_update_reports_a_newer_file_that_differs_and_keeps_it() {
+    let root = support::scratch();
+    for (name, copy) in [("equal", "ours"), ("edited", "mine"), ("cut", "ou")] {
+        write(root.path(), &format!("from/{name}"), b"ours");
+        let source = fs::File::open(root.path().join("from").join(name)).unwrap();
+        source.set_modified(std::time::UNIX_EPOCH).unwrap();
+        write(root.path(), &format!("to/{name}"), copy.as_bytes());
+    }
+    let [from, to] = ["from/", "to/"].map(|it| root.path().join(it));
+    let before = files(&to);
+    let ran = sync(&[text(&from), text(&to), "--update", "--check-all"]).success();
+    let is_reported = |name| ran.err.contains(&format!("{name}: skipped, although"));
+    assert_eq!(
+        ["equal", "edited", "cut"].map(is_reported),
+        [false, true, true]
+    );
+    assert_eq!(files(&to), before);
+}

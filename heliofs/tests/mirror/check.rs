@@ -322,3 +322,23 @@ fn keys_that_may_only_read_report_what_the_source_lost() {
     assert!(why.contains("cannot restore objects"), "{found}");
     wait_complete(&source, &mirror, VOLUME);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_worker_that_is_stopped_before_it_has_copied_everything_once_fails() {
+    let regions = regions();
+    let (mirror, whole) = (&regions.mirror, objects(&regions.there).len());
+    give_bucket(mirror, VOLUME, &regions.there, &["--copy-limit", "1M"]).success();
+    for seed in 0..60 {
+        let path = regions.mount.join(format!("large-{seed}"));
+        fs::write(path, support::noise(1 << 20, seed)).unwrap();
+    }
+    catch_up(&regions.source, mirror, VOLUME);
+    let mut once = worker(mirror, &["--once"]);
+    wait_for("the first copy", Duration::from_secs(60), || {
+        (objects(&regions.there).len() > whole).then_some(())
+    });
+    once.signal(nix::sys::signal::Signal::SIGTERM);
+    assert_eq!(once.wait(Duration::from_secs(60)).code(), Some(1));
+    once.wait_for_line("before everything was copied");
+}
