@@ -41,6 +41,7 @@ pub use self::find::Object;
 pub use self::list::{Ask, Page};
 pub use self::name::Key;
 pub use self::put::{Condition, New};
+use crate::keys::Holder;
 
 /// Entries of the root in one answer.
 const ENTRIES: u32 = 1024;
@@ -136,6 +137,15 @@ impl Objects {
 
     fn session(&self) -> Session {
         self.fs.session()
+    }
+
+    /// Why this holder of a key cannot write now. A promotion can change that at any moment.
+    pub(crate) fn write_rejection(&self, holder: &Holder) -> Option<&'static str> {
+        let welcome = self.session().welcome();
+        if welcome.mirror {
+            return Some("this gateway serves a mirror, which is read-only; write at the source");
+        }
+        (holder.read_only || welcome.read_only).then_some("these credentials are read-only")
     }
 
     /// Errors: `Busy`.

@@ -131,9 +131,7 @@ fn gateways_mounts_and_proxy_groups_follow_a_forced_promotion() {
     lone_proxy.wait_until_unready("no quorum");
     site.a.start_node(0);
     eventually("current data", || lone_gateway.shows("docs/key", "new"));
-    eventually("a late upload", || {
-        lone_gateway.put("docs/late", "late") == 200
-    });
+    assert_eq!(lone_gateway.put("docs/late", "late"), 200);
     assert!(gateway.shows("docs/late", "late"));
     lone_proxy
         .process

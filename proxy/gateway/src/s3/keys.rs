@@ -77,8 +77,10 @@ impl S3Access for Guard {
         let query: Vec<_> = parameters(uri.query().unwrap_or_default()).collect();
         signed_headers::check(operation, &query, headers)?;
         operations::check(operation, &query, headers)?;
-        if holder.read_only && !operations::is_read(operation) {
-            return Err(s3_error!(AccessDenied, "these credentials are read-only"));
+        if !operations::is_read(operation)
+            && let Some(why) = self.objects.write_rejection(&holder)
+        {
+            return Err(s3_error!(AccessDenied, "{why}"));
         }
         if let Some(bucket) = context.s3_path().get_bucket_name() {
             self.check_bucket_name(operation, bucket).await?;

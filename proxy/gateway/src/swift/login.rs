@@ -87,12 +87,9 @@ impl Swift {
             return Err(wrong());
         }
         let reads = matches!(asking.method, Method::GET | Method::HEAD | Method::OPTIONS);
-        match holder.read_only && !reads {
-            true => Err(Refusal(
-                StatusCode::FORBIDDEN,
-                "these credentials are read-only".to_owned(),
-            )),
-            false => Ok(name.to_owned()),
+        match self.objects.write_rejection(&holder).filter(|_| !reads) {
+            Some(why) => Err(Refusal(StatusCode::FORBIDDEN, why.to_owned())),
+            None => Ok(name.to_owned()),
         }
     }
 }

@@ -62,8 +62,6 @@ impl OfTokens {
             // Only a cluster that is in use notices when the token is replaced.
             self.own = cluster.clone();
         }
-        // Whether keys may write does not wait for the list.
-        self.publish(session);
         match cluster.tokens().await {
             Ok(tokens) => self.tokens = tokens,
             // The gateway's token is for its volume alone.
@@ -72,20 +70,11 @@ impl OfTokens {
                 tracing::warn!(%error, "cannot list the access tokens; the known ones stay in use");
             }
         }
-        self.publish(session)
-    }
-
-    /// Puts the known tokens into use, and returns their names.
-    fn publish(&self, session: &Session) -> String {
-        let read_only = self.read_only || !may_write(session);
         let own = Holder {
             secret: secret(self.own.token().secret()),
-            read_only,
+            read_only: self.read_only,
         };
-        let holders = self
-            .tokens
-            .iter()
-            .filter_map(|token| self.holder(token, read_only));
+        let holders = self.tokens.iter().filter_map(|token| self.holder(token));
         let mut keys: HashMap<_, _> = holders.collect();
         // Whatever tokens are called, the gateway's own is good.
         keys.insert(OWN.to_owned(), own);
@@ -113,7 +102,7 @@ impl OfTokens {
     }
 
     /// `None`: the token is not good here.
-    fn holder(&self, object: &AdminObject, read_only: bool) -> Option<(String, Holder)> {
+    fn holder(&self, object: &AdminObject) -> Option<(String, Holder)> {
         let Some(Is::Token(token)) = &object.is else {
             return None;
         };
@@ -122,7 +111,7 @@ impl OfTokens {
         (is_key(token) && is_good && !is_of_another && !token.hash.is_empty()).then(|| {
             let holder = Holder {
                 secret: hex(&token.hash),
-                read_only: read_only || token.read_only,
+                read_only: self.read_only || token.read_only,
             };
             (object.name.clone(), holder)
         })
