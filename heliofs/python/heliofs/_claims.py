@@ -10,7 +10,15 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-from typing import ClassVar
+from collections.abc import Callable
+from typing import Any, ClassVar
+
+from ._tree import unless_missing
+
+
+def _shown(path: str) -> str:
+    """Without its first component, which stands for the root."""
+    return "/" + path.partition("/")[2]
 
 
 class Claim:
@@ -22,8 +30,13 @@ class Claim:
     _GROUPS_MAX = 1 << 12
     _numbers = itertools.count()
     _valid: ClassVar[set[Claim]] = set()
+    # During the exit, this module's globals may be gone.
+    _unless_missing = unless_missing
 
-    def __init__(self, path: str, is_append: bool) -> None:
+    def __init__(self, path: str, is_append: bool, stat: Callable[[], dict[str, Any]]) -> None:
+        self._stat = stat
+        # What the file would replace if it were dropped.
+        self._replaces = None if is_append else self._version()
         self._path = os.path.normpath(path)
         self._is_append = is_append
         self._number = next(self._numbers)
@@ -40,16 +53,32 @@ class Claim:
             elif is_append and not other._is_append:
                 self.release()
                 message = "this process is still replacing the file; close it before you append"
-                raise OSError(errno.EBUSY, message, path)
+                raise OSError(errno.EBUSY, message, _shown(path))
 
     @property
     def is_valid(self) -> bool:
         return self in self._group
 
+    def _version(self) -> tuple[int, float, int] | None:
+        with self._unless_missing():
+            info = self._stat()
+            return info["ino"], info["mtime"], info["size"]
+        return None
+
+    def is_overtaken(self) -> bool:
+        """Whether any client has stored something at the path since the file was opened."""
+        return self._version() not in (None, self._replaces)
+
+    def hand_on(self) -> None:
+        """Its file was dropped and stored, as when a loop has opened the next one already."""
+        for other in self._group.copy():
+            if other._path == self._path:
+                other._replaces = self._version()
+
     def check_write(self) -> None:
         if self.is_stale:
             message = "this process has begun to replace the file; open it again to append"
-            raise OSError(errno.ESTALE, message, self._path)
+            raise OSError(errno.ESTALE, message, _shown(self._path))
 
     def release(self) -> None:
         self._group.discard(self)
@@ -82,11 +111,8 @@ class Claim:
             claim.release()
 
     @classmethod
-    def note_move(cls, source: str) -> None:
-        """Appends follow their inode, so a new file at `source` does not concern them."""
-        for claim in cls._below(source):
-            if claim._is_append:
-                claim.release()
+    def appends_below(cls, path: str) -> list[Claim]:
+        return [it for it in cls._below(path) if it._is_append]
 
     @classmethod
     def _at(cls, path: str) -> list[Claim]:

@@ -22,14 +22,12 @@ class _Attributes(dict[str, Any]):
         return dict, (), None, None, iter(self.items())
 
 
-class KnownException:
-    """Stands for one exception, or for none."""
+class _Identity:
+    """Stands for one exception."""
 
-    def __init__(self, exception: BaseException | None) -> None:
+    def __init__(self, exception: BaseException) -> None:
         self._identity = object()
         self._reference: weakref.ref[BaseException] | None = None
-        if exception is None:
-            return
         try:
             self._reference = weakref.ref(exception)
         except TypeError:
@@ -39,10 +37,22 @@ class KnownException:
                 BaseException.__setattr__(exception, "__dict__", attributes)
             self._identity = attributes.identity
 
-    def is_other(self, exception: BaseException | None) -> bool:
-        """Whether `exception` is an exception, and not the known one."""
-        if exception is None:
-            return False
+    def is_of(self, exception: BaseException) -> bool:
         if self._reference is not None:
-            return self._reference() is not exception
-        return getattr(exception.__dict__, "identity", None) is not self._identity
+            return self._reference() is exception
+        return getattr(exception.__dict__, "identity", None) is self._identity
+
+
+class KnownException:
+    """Stands for no exception, or for one and those that were being handled when it was raised."""
+
+    def __init__(self, exception: BaseException | None) -> None:
+        self._chain: list[_Identity] = []
+        # A program can give the chain a cycle.
+        while exception is not None and self.is_other(exception):
+            self._chain.append(_Identity(exception))
+            exception = exception.__context__
+
+    def is_other(self, exception: BaseException | None) -> bool:
+        """Whether `exception` is an exception, and not a known one."""
+        return exception is not None and not any(it.is_of(exception) for it in self._chain)

@@ -128,6 +128,8 @@ class Dropped:
         elif self._mode == "ab" and self.is_interrupted:
             self._sink.settle()
             _flush_promptly(self._path, self._sink, self._rest)
+        elif self._mode == "wb" and self._claim.is_overtaken():
+            self._report("was never closed and has a newer version, so its writes are discarded")
         else:
             self._store(self._rest)
 
@@ -144,6 +146,7 @@ class Dropped:
         else:
             if self._mode != "ab":
                 self._claim.supersede_earlier()
+                self._claim.hand_on()
 
     def _report(self, message: str) -> None:
         # Otherwise the extension module reports it.
@@ -220,6 +223,10 @@ class Writer(io.RawIOBase):
         return self._sink
 
     def writable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        """`seek` fails, but only then does a text wrapper put a byte order mark at the start."""
         return True
 
     def tell(self) -> int:
@@ -375,6 +382,10 @@ class CompressingWriter(io.RawIOBase):
         self._is_wrapper_dropped = False
 
     def writable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        """`seek` fails, but only then does a text wrapper put a byte order mark at the start."""
         return True
 
     def tell(self) -> int:

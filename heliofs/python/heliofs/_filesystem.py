@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import functools
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -62,8 +63,9 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _claimed(self, path: str, follow_last: bool = True) -> str:
         """The path by which claims know a file, whichever symbolic links lead to it."""
         client, inner = self._locate(path)
-        volume = self._strip_protocol(path).removesuffix(inner)
-        return f"{volume}{resolve_links(client, inner, follow_last)}"
+        # A root has several addresses, and directory tokens give one address several roots.
+        root = client.stat("/")
+        return f"{root['ino']}-{root['created']}{resolve_links(client, inner, follow_last)}"
 
     def _note_overwrite(self, path: str) -> None:
         if Claim.exist():
@@ -297,9 +299,12 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         old = self._locate(source)
         # Without a source, the target's parents must not be created.
         if old.client.lstat(old.path)["type"] != "directory" or maxdepth is None:
-            move(old, self._locate_to_remove(target))
-            if Claim.exist():
-                Claim.note_move(self._claimed(source, follow_last=False))
+            claimed = self._claimed(source, follow_last=False) if Claim.exist() else None
+            appends = [] if claimed is None else Claim.appends_below(claimed)
+            move(old, self._locate_to_remove(target), has_appends=bool(appends))
+            # They follow their inode, so a new file at the source does not concern them.
+            for claim in appends:
+                claim.release()
             return
         found = self.find(source, maxdepth, withdirs=True, detail=True, follow_links=False)
         for name, info in found.items():
@@ -398,7 +403,7 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if mode == "xb" and self.lexists(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
         discard_dropped = self._options.get("discard_dropped", False)
-        claim = Claim(self._claimed(path), is_append=mode == "ab")
+        claim = Claim(self._claimed(path), mode == "ab", functools.partial(client.stat, inner))
         try:
             sink = client.append(inner) if mode == "ab" else client.replace(inner)
             return Writer(path, mode, sink, claim, autocommit, discard_dropped)

@@ -32,7 +32,7 @@ def copy_file(source: Place, target: Place) -> None:
     writer.commit(False)
 
 
-def move(source: Place, target: Place) -> None:
+def move(source: Place, target: Place, has_appends: bool) -> None:
     """The target appears all at once, and only then is the source removed."""
     if source.client is target.client:
         try:
@@ -43,6 +43,9 @@ def move(source: Place, target: Place) -> None:
                 raise
     if source.path == "/":
         raise OSError(errno.EINVAL, "cannot move the root of a volume; use a pattern")
+    if has_appends:
+        message = "the move has to copy a file to which this process appends; close it first"
+        raise OSError(errno.EBUSY, message, source.path)
     client = target.client
     parent = Place(client, os.path.dirname(target.path))
     staging = parent.join(hidden := replace_prefix + secrets.token_hex(16))

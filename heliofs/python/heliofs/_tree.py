@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import warnings
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -98,9 +99,7 @@ class Walk:
         directories, files = {}, {}
         for info in self._fs.ls(path, detail=True):
             if info["type"] == "link" and self._follow_links:
-                with unless_missing():
-                    target = self._fs.info(info["name"])
-                    info = info if target["ino"] in above else target
+                info = self._follow(info, above)
             name = "" if info["name"] == path else os.path.basename(info["name"])
             if info["type"] != "directory":
                 files[name] = info
@@ -108,3 +107,15 @@ class Walk:
             elif info["ino"] not in above:
                 directories[name] = info
         return directories, files
+
+    def _follow(self, link: Info, above: frozenset[int]) -> Info:
+        with unless_missing():
+            target: Info = self._fs.info(link["name"])
+            return link if target["ino"] in above else target
+        client, inner = self._fs._locate(link["name"])
+        with unless_missing():
+            if client.read_link(inner).startswith("/"):
+                # It may lead back into the volume through a mount.
+                message = "is not followed, because its absolute target is not in the volume"
+                warnings.warn(f"helio://{link['name']} {message}", RuntimeWarning, stacklevel=2)
+        return link

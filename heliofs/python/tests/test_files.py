@@ -245,6 +245,55 @@ def test_a_file_that_is_dropped_empty_replaces_nothing(fs, root, compression):
     assert fs.cat(f"{root}/a") == b"old"
 
 
+@pytest.mark.parametrize("is_same_client", [False, True])
+def test_a_dropped_file_does_not_replace_a_newer_one(fs, other, root, is_same_client):
+    winner = (fs if is_same_client else other).open(f"{root}/a", "wb")
+    failed = fs.open(f"{root}/a", "wb")
+    failed.write(b"half")
+    with winner:
+        winner.write(b"complete")
+    assert fs.cat(f"{root}/a") == b"complete"
+    with pytest.warns(RuntimeWarning, match="newer version"):
+        del failed
+    assert fs.cat(f"{root}/a") == b"complete"
+
+
+def test_a_loop_that_drops_each_file_leaves_the_last(fs, root):
+    for epoch in "123":
+        file = fs.open(f"{root}/a", "w")
+        file.write(epoch)
+    del file
+    assert fs.cat(f"{root}/a") == b"3"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_text_has_one_byte_order_mark(fs, root, encoding):
+    for mode in "wa":
+        with fs.open(f"{root}/a", mode, encoding=encoding) as file:
+            file.write(mode)
+    assert fs.cat(f"{root}/a") == "wa".encode(encoding)
+
+
+def test_a_handler_saves_a_file_that_an_inner_handler_has_opened(fs, root):
+    try:
+        raise RuntimeError("the job has failed")
+    except RuntimeError:
+        try:
+            raise FileExistsError
+        except FileExistsError:
+            file = fs.open(f"{root}/a", "wb")
+        with file:
+            file.write(b"rescued")
+    assert fs.cat(f"{root}/a") == b"rescued"
+
+
+def test_a_walk_reports_an_absolute_link_that_it_cannot_follow(fs, root):
+    fs.pipe(f"{root}/set/a", b"")
+    fs.symlink("/mnt/volume/old", f"{root}/set/day=2")
+    with pytest.warns(RuntimeWarning, match="day=2 is not followed"):
+        fs.find(f"{root}/set", withdirs=True, detail=True)
+
+
 @pytest.mark.parametrize("moment", [("c_return", "_drain"), ("call", "check_write")])
 def test_an_interrupt_neither_repeats_nor_drops_an_appended_record(fs, root, moment):
     def interrupt(frame, event, _):

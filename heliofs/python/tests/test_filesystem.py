@@ -143,6 +143,16 @@ def test_maxdepth_limits_what_is_moved_and_removed(fs, root):
     assert not fs.exists(f"{root}/a/d")
 
 
+def test_a_move_that_copies_waits_until_appends_are_closed(fs, cluster, root):
+    source, target = f"{root}/job", f"{cluster.format('appended')}/job"
+    with fs.open(f"{source}/log", "ab") as log:
+        log.write(b"line")
+        with pytest.raises(OSError, match="close it first"):
+            fs.mv(source, target, recursive=True)
+    fs.mv(source, target, recursive=True)
+    assert fs.cat(f"{target}/log") == b"line"
+
+
 def test_a_tree_moves_into_a_quota_or_another_volume_whole_or_not_at_all(fs, cluster, root):
     volume = cluster.format("teams", "--trash-days", "0")
     for team, capacity in (("small", "1M"), ("large", "1G")):
