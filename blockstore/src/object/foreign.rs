@@ -95,6 +95,7 @@ impl Asked {
             if response.headers().contains_key(CONTENT_RANGE) {
                 *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             }
+            super::plain::escape_values(response.headers_mut());
             return Ok(response);
         }
         if matches!(self, Self::Read) && status.is_success() && !has_type(response.headers(), HTML)

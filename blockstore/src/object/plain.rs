@@ -14,6 +14,7 @@ use object_store::{Attribute, Attributes, GetRange, ObjectMeta, PutMode};
 
 #[doc(hidden)]
 pub use self::headers::Headers;
+pub(super) use self::headers::escape_values;
 use self::ordered::Pages;
 use super::backend::layout;
 use super::fault::Fault;

@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use blockstore::object::{From, PlainObject, RateLimit};
 use futures::stream::{FuturesUnordered, StreamExt};
-use heliofs_sdk::internal::While;
 use heliofs_sdk::{Error, Result};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -285,11 +284,7 @@ impl Job {
         if !single {
             check_source(&source, &destination, &options).await?;
             if let (Some(from), Some(to)) = (source.tree(), destination.tree()) {
-                let root = from.stat("").await;
-                to.spare(
-                    root.while_(format_args!("read {}", source.shown()))?
-                        .identity(),
-                );
+                to.spare(from);
             }
         }
         // A local directory above a single file is made when the file is.
@@ -357,6 +352,7 @@ impl Job {
             limit: RateLimit::new(options.bytes_per_second),
             check_new: options.check_new,
             cautions,
+            turns: copy::Turns::new(),
             rules: options.rules,
         };
         let work = Work {

@@ -212,3 +212,24 @@ fn keys_with_a_slash_at_either_end_are_named_and_not_taken_for_others() {
     );
     assert_eq!([&summary["lost"], &summary["copied"]], [0, 2]);
 }
+
+#[test]
+fn a_header_beyond_ascii_is_copied() {
+    let value = "attachment; filename=\"résumé.pdf\"";
+    let s3 = store(&[Habit::Disposition(value)], &["from/a"]);
+    sync(&s3.url("from/"), &s3.url("to/"), "--delete-src").success();
+    assert_eq!(s3.keys(""), ["to/a"]);
+    let is_copy =
+        |head: &String| head.starts_with("PUT /to/a") && head.contains("r%C3%A9sum%C3%A9.pdf");
+    assert!(s3.take_heads().iter().any(is_copy));
+}
+
+#[test]
+fn a_move_fails_if_a_listed_object_is_gone() {
+    let s3 = store(&[], &["from/a"]);
+    s3.gate(|request, _| {
+        let is_read = request.head.starts_with("GET /from/a");
+        is_read.then_some((404, "NoSuchKey"))
+    });
+    sync(&s3.url("from/"), &s3.url("to/"), "--delete-src").failure(1, "gone before");
+}

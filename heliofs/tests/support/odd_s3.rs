@@ -56,6 +56,8 @@ pub enum Habit {
     IgnoresRanges,
     /// A lifecycle rule expires all objects.
     Lifecycle,
+    /// All objects have this Content-Disposition.
+    Disposition(&'static str),
 }
 
 type Gate = Box<dyn Fn(&Request, bool) -> Option<(u16, &'static str)> + Send>;
@@ -480,9 +482,14 @@ fn read(request: &Request, bytes: &[u8], habits: &[Habit]) -> Answer {
     } else {
         status
     };
-    let answer = Answer::new(sent, &bytes[from..to])
+    let mut answer = Answer::new(sent, &bytes[from..to])
         .header("ETag", etag(bytes))
         .header("Last-Modified", "Thu, 01 Jan 2026 00:00:00 GMT");
+    for habit in habits {
+        if let Habit::Disposition(value) = habit {
+            answer = answer.header("Content-Disposition", value);
+        }
+    }
     match status {
         206 => answer.header(
             "Content-Range",

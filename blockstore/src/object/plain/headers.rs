@@ -1,6 +1,7 @@
 //! The headers that a store keeps with an object, and that a copy must keep too.
 
 use object_store::{Attribute, Attributes};
+use reqwest::header::{HeaderMap, HeaderValue};
 
 /// An object's type, encoding, language, disposition, cache control and user metadata.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +46,29 @@ impl Headers {
             _ => None,
         });
         names.min()
+    }
+}
+
+/// Encodes the bytes beyond ASCII, which `object_store` can neither receive nor send. User metadata
+/// gets the form of RFC 2047, which Amazon uses too. Browsers decode percent signs in a file name.
+pub(in crate::object) fn escape_values(headers: &mut HeaderMap) {
+    for (name, value) in headers.iter_mut().filter(|it| it.1.to_str().is_err()) {
+        let encode = |sign: char, is_kept: fn(&u8) -> bool| -> String {
+            let each = value.as_bytes().iter().map(|byte| {
+                if is_kept(byte) {
+                    char::from(*byte).to_string()
+                } else {
+                    format!("{sign}{byte:02X}")
+                }
+            });
+            each.collect()
+        };
+        let escaped = if name.as_str().contains("-meta-") {
+            format!("=?UTF-8?Q?{}?=", encode('=', u8::is_ascii_alphanumeric))
+        } else {
+            encode('%', u8::is_ascii)
+        };
+        *value = HeaderValue::try_from(escaped).expect("only valid ASCII is left");
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use blockstore::StoreError;
 use blockstore::object::marker::MARKER_NAME;
@@ -9,6 +10,7 @@ use blockstore::object::plain::{Headers, Part, Upload};
 use blockstore::object::{PlainBucket, PlainObject, RateLimit};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
+use tokio::sync::Mutex;
 
 use super::marker;
 use super::overlap::{Cautions, Ends};
@@ -21,6 +23,9 @@ const PARTS_MAX: u64 = 9_000;
 
 /// How often an object is begun anew that changes while it is read, or whose copy is not what was read.
 const TRIES: usize = 3;
+
+/// The age up to which an object may be of the store's current second, whose clock may be behind.
+const RECENT: Duration = Duration::from_secs(10);
 
 /// What came of one object.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,6 +65,22 @@ pub(crate) struct Copier {
     pub(crate) check_new: bool,
     pub(crate) rules: Rules,
     pub(super) cautions: Cautions,
+    pub(super) turns: Turns,
+}
+
+/// Keys that differ only in case share a lock.
+#[derive(Debug)]
+pub(super) struct Turns(Vec<Mutex<()>>);
+
+impl Turns {
+    pub(super) fn new() -> Self {
+        Self(std::iter::repeat_with(Mutex::default).take(4096).collect())
+    }
+
+    fn of(&self, key: &str) -> &Mutex<()> {
+        let hash = crc32fast::hash(key.to_lowercase().as_bytes());
+        &self.0[hash as usize % self.0.len()]
+    }
 }
 
 /// Where pieces of an object begin, and how long they are.
@@ -76,6 +97,14 @@ fn compare_times(source: i64, destination: i64) -> Ordering {
     source.div_euclid(unit).cmp(&destination.div_euclid(unit))
 }
 
+/// Waits until a change of a recent object would give it another time, which has whole seconds.
+async fn outlast_second(modified: i64) {
+    let modified = UNIX_EPOCH + Duration::from_nanos(modified.max(0).cast_unsigned());
+    if !modified.elapsed().is_ok_and(|age| age > RECENT) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 impl Copier {
     /// What the rules say about `pair`, with what only files can tell.
     pub(crate) fn decide(&self, pair: &Pair) -> Step {
@@ -88,9 +117,14 @@ impl Copier {
             // A file with exactly that time was downloaded from it.
             let may_be_older = rules.update
                 && compare_seconds(ours, theirs).is_eq()
-                && ours.modified != theirs.modified;
+                && (self.source.is_bucket() || ours.modified != theirs.modified);
             return match rules.decide(pair) {
-                Step::Skip if may_be_older && !rules.ignore_existing => Step::Check,
+                Step::Skip if rules.ignore_existing => Step::Skip,
+                Step::Skip if may_be_older => Step::Check,
+                // A multipart upload has the time at which it began, so it may be the newer one.
+                Step::Skip if self.source.is_bucket() && ours.bytes != theirs.bytes => {
+                    Step::Compare
+                }
                 step => step,
             };
         };
@@ -113,6 +147,16 @@ impl Copier {
     /// what the rules protect.
     pub(crate) async fn add(&self, object: &PlainObject) -> Result<Done, Trouble> {
         let mut step = Step::Copy;
+        let _turn;
+        if let Some(tree) = self.destination.tree().filter(|_| self.rules.delete_src) {
+            // If its disk ignores case, the file may be the only copy of another key.
+            _turn = self.turns.of(&object.key).lock().await;
+            let may_compare = !self.rules.force_update && !self.rules.ignore_existing;
+            if may_compare && tree.find(&object.key).await?.is_some() {
+                tree.check_detours(&object.key).await?;
+                return self.run(Step::Compare, object).await;
+            }
+        }
         if (self.rules.update || self.rules.ignore_existing)
             && let Some(existing) = self.destination.find(&object.key).await?
         {
@@ -127,6 +171,12 @@ impl Copier {
     /// Does `step` about `object`, the source's or (to be deleted) the destination's.
     pub(crate) async fn run(&self, step: Step, object: &PlainObject) -> Result<Done, Trouble> {
         let mut done = Done::default();
+        if self.rules.update
+            && self.source.is_bucket()
+            && !matches!(step, Step::Skip | Step::DeleteDestination)
+        {
+            outlast_second(object.modified).await;
+        }
         // An object's time has whole seconds, so only its ETag shows that it is the one that was read.
         let etag =
             match self.rules.delete_src && !matches!(step, Step::Skip | Step::DeleteDestination) {
@@ -157,7 +207,7 @@ impl Copier {
                         return Ok(done);
                     }
                     Ok(false) => done.copied = Some(self.copy(object).await?),
-                    Err(Trouble::Gone) => return Ok(Done::gone(object)),
+                    Err(Trouble::Gone) => return self.gone(object),
                     Err(trouble) => return Err(trouble),
                 }
             }
@@ -166,7 +216,7 @@ impl Copier {
                     done.copied = Some(bytes);
                     done.checked = self.check_new;
                 }
-                Err(Trouble::Gone) => return Ok(Done::gone(object)),
+                Err(Trouble::Gone) => return self.gone(object),
                 Err(trouble) => return Err(trouble),
             },
         }
@@ -196,6 +246,16 @@ impl Copier {
         Ok(done)
     }
 
+    /// A move may have caused that itself, because a gateway shows a link as its target.
+    fn gone(&self, object: &PlainObject) -> Result<Done, Trouble> {
+        let done = Done::gone(object);
+        if done.lost && self.rules.delete_src && self.source.is_bucket() {
+            let why = "it was gone before it was copied; it may have been a link to a moved file";
+            return Err(Trouble::Failed(why.to_owned()));
+        }
+        Ok(done)
+    }
+
     /// Fails if the source has a symbolic link to this file of `place`.
     async fn check_unlinked(&self, place: &Place, key: &str) -> Result<(), Trouble> {
         if let (Some(source), Some(tree)) = (self.source.tree(), place.tree())
@@ -211,6 +271,13 @@ impl Copier {
 
     /// Fails unless the destination has the headers that may be needed to read the source's object.
     async fn check_headers(&self, key: &str) -> Result<(), Trouble> {
+        if let Some(tree) = self.source.tree()
+            && let Some(name) = tree.object_header(key).await?
+        {
+            return Err(Trouble::Failed(format!(
+                "it stays at SRC, because its copy lacks the attribute {name}; name a gateway as SRC"
+            )));
+        }
         let Some(source) = self.source.bucket() else {
             return Ok(());
         };
@@ -466,6 +533,16 @@ async fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_recent_object_is_read_a_second_later() {
+        let now = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap();
+        for (modified, seconds) in [(0, 0), (now, 1), (i64::MAX, 1)] {
+            let began = tokio::time::Instant::now();
+            outlast_second(modified).await;
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
+    }
 
     #[test]
     fn pieces_cover_an_object_in_at_most_ten_thousand() {

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use parking_lot::Mutex;
 
-use super::files::{Files, Identity};
+use super::files::{Files, Identity, Stat};
 use super::tree::is_absent;
 
 #[derive(Debug, Default)]
@@ -15,12 +15,21 @@ pub(super) struct Detours {
     /// The links to directories that a run has written through, each with its [`lineage`].
     known: Mutex<HashMap<PathBuf, Vec<Identity>>>,
     /// The root of the source, if that is a tree.
-    source: OnceLock<Identity>,
+    source: OnceLock<(Files, PathBuf)>,
 }
 
 impl Detours {
-    pub(super) fn spare(&self, source: Identity) {
-        self.source.get_or_init(|| source);
+    pub(super) fn spare(&self, files: Files, root: PathBuf) {
+        self.source.get_or_init(|| (files, root));
+    }
+
+    fn is_in_source(&self, files: &Files, directory: &Path) -> io::Result<bool> {
+        let Some((source, root)) = self.source.get() else {
+            return Ok(false);
+        };
+        let before = source.stat(root)?;
+        let (above, after) = (lineage(files, directory)?, source.stat(root)?);
+        Ok(above.iter().any(|it| it.is_file_of(&before, &after)))
     }
 
     /// Fails if a link between `root` and the file at `path` leads to a tree that overlaps `root` or
@@ -37,9 +46,7 @@ impl Detours {
             if !is_link {
                 continue;
             }
-            if let Some(source) = self.source.get()
-                && lineage(files, deepest)?.contains(source)
-            {
+            if self.is_in_source(files, deepest)? {
                 return Err(rejection(directory, "into SRC"));
             }
             self.admit(files, root, directory)?;
@@ -51,7 +58,10 @@ impl Detours {
         if self.known.lock().contains_key(link) {
             return Ok(());
         }
-        let (ours, of_root) = (lineage(files, link)?, lineage(files, root)?);
+        let identities = |path: &Path| -> io::Result<Vec<Identity>> {
+            Ok(lineage(files, path)?.iter().map(Stat::identity).collect())
+        };
+        let (ours, of_root) = (identities(link)?, identities(root)?);
         let overlaps =
             |theirs: &Vec<Identity>| ours.contains(&theirs[0]) || theirs.contains(&ours[0]);
         let mut known = self.known.lock();
@@ -71,14 +81,14 @@ fn rejection(link: &Path, target: &str) -> io::Error {
 }
 
 /// The directory that `path` leads to, and those above it.
-fn lineage(files: &Files, path: &Path) -> io::Result<Vec<Identity>> {
+fn lineage(files: &Files, path: &Path) -> io::Result<Vec<Stat>> {
     let (mut path, mut all) = (path.to_owned(), Vec::new());
     loop {
-        let identity = files.stat(&path)?.identity();
-        if all.last() == Some(&identity) {
+        let stat = files.stat(&path)?;
+        if all.last().map(Stat::identity) == Some(stat.identity()) {
             return Ok(all);
         }
-        all.push(identity);
+        all.push(stat);
         path.push("..");
     }
 }

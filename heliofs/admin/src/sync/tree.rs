@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
+use heliofs_proto::names::describes_content;
 use heliofs_proto::names::is_internal;
 use rustix::fs::FileType;
 
@@ -226,17 +227,36 @@ impl Tree {
             Err(error) if is_absent(&error) => return Ok(None),
             target => target?,
         };
-        for link in self.links.to(target.identity()) {
-            if self.find(&link).await?.is_some() {
-                return Ok(Some(link));
+        for link in self.links.to(target.ino) {
+            match self.stat(&link).await {
+                Ok(found) if found.is_file_of(&target, &other.stat(key).await?) => {
+                    return Ok(Some(link));
+                }
+                Err(error) if !is_absent(&error) => return Err(error),
+                _ => {}
             }
         }
         Ok(None)
     }
 
+    /// The name of an attribute in which a gateway keeps a header that the file's content may need.
+    pub(super) async fn object_header(&self, key: &str) -> io::Result<Option<String>> {
+        let path = self.path(key);
+        let find = move |files: &Files| {
+            let Some(root) = files.volume() else {
+                return Ok(None);
+            };
+            let names = root.at(root.resolve(&path)?.ino).list_xattrs()?;
+            let found = names.split(|it| *it == 0).find(|it| describes_content(it));
+            Ok(found.map(|it| String::from_utf8_lossy(it).into_owned()))
+        };
+        self.files.run(find).await
+    }
+
     /// Lets no symbolic link of this tree lead a write into the directory `source`.
-    pub(super) fn spare(&self, source: Identity) {
-        self.detours.spare(source);
+    pub(super) fn spare(&self, source: &Self) {
+        self.detours
+            .spare(source.files.clone(), source.root.clone());
     }
 
     /// Fails if the links on the way to `key` make it the file of another key, or of the source.
@@ -286,7 +306,7 @@ impl Tree {
                 match self.files.stat(&path.join(&name)) {
                     Ok(target) if target.is_file() => {
                         let key = format!("{directory}{text}");
-                        self.links.add(&key, target.identity());
+                        self.links.add(&key, target.ino);
                         keys.push(key);
                     }
                     // A tree of links may have no end.
@@ -312,6 +332,8 @@ impl Tree {
         let (tree, key) = (self.clone(), key.to_owned());
         let find = move |files: &Files| match files.stat(&tree.path(&key)) {
             Ok(stat) => Ok(stat.is_file().then(|| object(key, &stat))),
+            // A single file is its own root.
+            Err(error) if is_absent(&error) && key.is_empty() => Ok(None),
             Err(error) if is_absent(&error) => tree.check_root().map(|()| None),
             Err(error) => Err(error),
         };

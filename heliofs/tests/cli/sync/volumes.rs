@@ -470,3 +470,32 @@ fn the_copy_that_replaces_a_link_in_a_volume_is_as_private_as_its_target() {
     let copy = fs::symlink_metadata(back.path().join("key")).unwrap();
     assert_eq!(copy.mode(), 0o100_600);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn links_between_the_two_ends_in_one_volume_cost_no_file() {
+    let keys = ["from/current/f", "from/v1/f", "to/blob"];
+    let (cluster, url) = volume(&[], &keys);
+    let mount = cluster.mount("vol");
+    let [from, to] = ["from", "to"].map(|it| format!("{url}/{it}/"));
+    symlink("../from/v1", mount.join("to/current")).unwrap();
+    sync(&cluster, &[&from, &to]).failure(1, "into SRC");
+    fs::remove_file(mount.join("to/current")).unwrap();
+    symlink("../to/blob", mount.join("from/link")).unwrap();
+    sync(&cluster, &[&from, &to, "--delete-dst"]).failure(1, "leads to it");
+    for key in keys {
+        assert_eq!(fs::read_to_string(mount.join(key)).unwrap(), key);
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_move_keeps_a_file_that_has_user_metadata() {
+    let (cluster, url) = volume(&[], &["from/sealed"]);
+    let (mount, to) = (cluster.mount("vol"), scratch());
+    let (file, flags) = (mount.join("from/sealed"), rustix::fs::XattrFlags::empty());
+    rustix::fs::setxattr(&file, "user.meta.key", b"wrapped", flags).unwrap();
+    let arguments = [&format!("{url}/from/"), text(to.path()), "--delete-src"];
+    sync(&cluster, &arguments).failure(1, "lacks the attribute user.meta.key");
+    assert!(file.exists());
+}

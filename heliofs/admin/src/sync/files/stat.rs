@@ -59,6 +59,13 @@ pub(crate) struct Stat {
 }
 
 impl Stat {
+    /// Whether this is the file that had `before` and then `after`. Each client of a volume has a
+    /// device of its own, but no other file can be given its inode number and its ctime.
+    pub(crate) fn is_file_of(&self, before: &Self, after: &Self) -> bool {
+        self.ino == before.ino
+            && (self.dev == before.dev || (before.changed..=after.changed).contains(&self.changed))
+    }
+
     pub(crate) fn local(stat: &Metadata) -> Self {
         Self {
             kind: FileType::from_raw_mode(stat.mode()),
