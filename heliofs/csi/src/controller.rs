@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
 
-pub(crate) use self::provisioned::MARKER;
 use self::provisioned::{Capacity, DATA};
+pub(crate) use self::provisioned::{MARKER, is_in_snapshot};
 use crate::backend::Backend;
 use crate::capability::{Usage, check_attributes, is_from_kubernetes};
 use crate::claims;

@@ -18,6 +18,7 @@ use tonic::{Code, Request, Response, Status};
 use self::publish::{Publication, Publisher, from_mounter};
 use self::registration::Registrar;
 use crate::capability::{Usage, check_attributes, is_access_mode, split_options};
+use crate::controller::is_in_snapshot;
 use crate::credentials::Credentials;
 use crate::identity::Plugin;
 use crate::mount_table::{self, MountTable};
@@ -206,14 +207,16 @@ impl Node for Service {
         let mut usage = Usage::of(&request.volume_capability.unwrap_or_default())?;
         check_attributes(&request.volume_context)?;
         let id = VolumeId::parse(&request.volume_id).map_err(Status::not_found)?;
+        let credentials = Credentials::new(request.secrets, self.credentials.as_deref())?;
         // A snapshot is a clone, which only this keeps unchanged.
-        usage.read_only |= request.readonly || id.is_snapshot();
+        usage.read_only =
+            usage.read_only || request.readonly || is_in_snapshot(&credentials, &id).await?;
         let wanted = Publication {
             id,
             handle: request.volume_id.clone(),
             target,
             usage,
-            credentials: Credentials::new(request.secrets, self.credentials.as_deref())?,
+            credentials,
         };
         let publisher = self.publisher.clone();
         let work = async move { publisher.publish(&wanted).await };

@@ -372,9 +372,27 @@ fn one_handle_gives_separate_mounts_for_other_tokens_and_for_a_replaced_director
 
     node.unpublish("photos/current", &after).unwrap();
     fs::create_dir_all(home.join("daily.snapshot/data")).unwrap();
-    let snapshot = publish("photos/daily.snapshot/data", "snapshot", &ann);
-    let written = write_synced(&snapshot.join("new"), 1).unwrap_err();
-    assert_eq!(written.kind(), ErrorKind::ReadOnlyFilesystem);
+    let named_so = publish("photos/daily.snapshot/data", "named-so", &ann);
+    write_synced(&named_so.join("new"), 1).unwrap();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_snapshot_and_the_directories_in_it_are_mounted_read_only() {
+    need_root_and_fuse();
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &[]);
+    let (node, controller) = (Node::start(), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    let publish = |id: &str, pod| node.publish(node.publication(id, pod, &admin)).unwrap();
+    let claim = controller.create(creation("claim", MIB, &admin)).unwrap();
+    fs::create_dir(publish(&claim.volume_id, "claim").join("inner")).unwrap();
+    let snapshot = controller.snapshot("daily", &claim.volume_id, &admin);
+    let snapshot = snapshot.unwrap().snapshot_id;
+    for (id, pod) in [(format!("{snapshot}/inner"), "inner"), (snapshot, "top")] {
+        let written = write_synced(&publish(&id, pod).join("new"), 1).unwrap_err();
+        assert_eq!(written.kind(), ErrorKind::ReadOnlyFilesystem);
+    }
 }
 
 #[test]

@@ -23,8 +23,9 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use crate::backend::{Backend, bytes};
+use crate::credentials::Credentials;
 use crate::status::{Outcome, internal, status};
-use crate::volume_id::VolumeId;
+use crate::volume_id::{SNAPSHOT_SUFFIX, VolumeId};
 use crate::wire::csi;
 
 /// The last component of every provisioned volume's path.
@@ -182,15 +183,38 @@ pub(super) async fn describe(backend: &Backend, id: &VolumeId) -> Outcome<csi::S
     })
 }
 
+/// Whether `id` is a snapshot or a directory in one. Users may give their own such a name too.
+pub(crate) async fn is_in_snapshot(credentials: &Credentials, id: &VolumeId) -> Outcome<bool> {
+    for (at, name) in id.path.iter().enumerate() {
+        if !name.ends_with(SNAPSHOT_SUFFIX) {
+            continue;
+        }
+        let backend = Backend::open(credentials, &id.volume).await?;
+        let is_marked = async {
+            match backend.find(&id.path[..=at]).await? {
+                Some(ino) => Ok(marker(&backend, ino).await?.is_some()),
+                None => Ok(false),
+            }
+        };
+        let is_marked = is_marked.await;
+        if backend.close(is_marked).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// The limits of a volume, or those that a snapshot has recorded.
 async fn limits_of(backend: &Backend, outer: &Outer) -> Outcome<Limits> {
     if let Some(limits) = marker(backend, outer.ino).await?.and_then(|it| it.limits) {
         return Ok(limits);
     }
     let quota = quota(backend, outer.ino).await?;
+    // A copy must fit, although the limit may have been lowered below the usage.
+    let fitting = |limit: u64, used: u64| if limit == 0 { 0 } else { limit.max(used) };
     Ok(Limits {
-        bytes: quota.bytes_max,
-        inodes: quota.inodes_max,
+        bytes: fitting(quota.bytes_max, quota.used_bytes),
+        inodes: fitting(quota.inodes_max, quota.used_inodes),
     })
 }
 
