@@ -10,6 +10,7 @@ pub mod layout;
 pub mod writing;
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::{Arc, LazyLock};
 
@@ -74,6 +75,8 @@ pub(crate) struct Backend {
     pub(crate) prefix: Path,
     /// Where the `file` backend keeps its objects.
     pub(crate) directory: Option<PathBuf>,
+    /// Keeps its disk from being unmounted, after which objects would go beneath the mount point.
+    _busy: Option<Arc<File>>,
     /// Set unless the objects are in a directory or in memory.
     pub(super) remote: Option<Remote>,
     /// Set for S3 over plain HTTP.
@@ -86,6 +89,7 @@ impl Backend {
             store,
             prefix: Path::default(),
             directory: None,
+            _busy: None,
             remote: None,
             checksums: None,
         }
@@ -171,6 +175,8 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
                 .with_fsync(true);
             Ok(Backend {
                 directory: Some(directory.to_owned()),
+                // A user who may not read the directory may still have objects below it.
+                _busy: File::open(directory).ok().map(Arc::new),
                 ..Backend::over(Arc::new(store))
             })
         }

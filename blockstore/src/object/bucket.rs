@@ -24,7 +24,7 @@ pub use self::reach::Reach;
 use self::reach::{Shard, clients};
 use self::uploads::Uploads;
 use super::backend::layout;
-use super::marker::{ShardPosition, is_about_the_bucket};
+use super::marker::{MARKER_NAME, ShardPosition, is_about_the_bucket};
 use super::requests::{Client, Cursor, Requests, Target, boxed};
 use crate::metrics::Metrics;
 use crate::{StoreError, StoreOptions};
@@ -289,7 +289,7 @@ impl Bucket {
         boxed(async move { Names::of(self).all(prefix, after).await }).await
     }
 
-    /// Deletes every object below the volume's prefix, the marker last; returns how many there were. For `destroy`.
+    /// Deletes every object below the volume's prefix, the marker last, except for those of nested volumes; returns how many there were. For `destroy`.
     pub async fn delete_all(&self) -> Result<u64, StoreError> {
         boxed(async move {
             if self.reach.is_sharded() {
@@ -328,6 +328,7 @@ async fn empty(shards: &[Bucket]) -> Result<u64, StoreError> {
     let (mut deleted, mut last) = (0, Vec::new());
     for shard in shards {
         let names = shard.list("").await?.into_iter().map(|(name, _)| name);
+        let names = without_nested(names.collect()).into_iter();
         let (markers, objects): (Vec<_>, _) = names.partition(|name| is_about_the_bucket(name));
         deleted += delete_each(shard, objects).await?;
         last.push((shard, markers));
@@ -336,6 +337,17 @@ async fn empty(shards: &[Bucket]) -> Result<u64, StoreError> {
         deleted += delete_each(shard, markers).await?;
     }
     Ok(deleted)
+}
+
+/// Leaves out the objects of volumes whose bucket was given as a place below this one's prefix.
+fn without_nested(mut names: Vec<String>) -> Vec<String> {
+    let marked = names.iter().filter_map(|it| it.strip_suffix(MARKER_NAME));
+    let nested: Vec<String> = marked
+        .filter(|it| it.ends_with('/'))
+        .map(str::to_owned)
+        .collect();
+    names.retain(|name| !nested.iter().any(|it| name.starts_with(it)));
+    names
 }
 
 async fn delete_each(bucket: &Bucket, names: Vec<String>) -> Result<u64, StoreError> {
