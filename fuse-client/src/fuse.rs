@@ -315,7 +315,11 @@ impl Filesystem for Adapter {
             move |fs| async move {
                 // As a write, ftruncate fails after a lost lock.
                 if let Some(handle) = changes.size.and(handle) {
-                    fs.file(handle.0)?;
+                    if fs.file(handle.0)?.is_cleanup(caller.pid) {
+                        return fs.get_attr(ino.0).await;
+                    }
+                } else if changes.size.is_some() {
+                    fs.kernel_side().check_truncation(ino.0, caller).await?;
                 }
                 fs.set_attr(ino.0, change, caller).await
             },
@@ -653,7 +657,13 @@ impl Filesystem for Adapter {
             None
         };
         let is_cached = !is_mapped && !is_direct;
+        // The kernel truncates only after a write that goes beyond its size.
+        let with_o_direct = (flags.0 & libc::O_DIRECT != 0 && !is_mapped)
+            .then(|| (file.clone(), self.fs.refresher().may_extend(ino.0, end)));
         let answer = move |fs: &Fs, written: FsResult<u32>| {
+            if let Some((file, may_extend)) = with_o_direct {
+                file.note_direct_write(written.is_err() && may_extend);
+            }
             if written.is_ok() && is_cached {
                 fs.refresher().extended(ino.0, end);
             }

@@ -13,6 +13,7 @@ mod fence;
 mod follow;
 mod forced;
 mod keys;
+mod left_behind;
 mod link;
 mod mutual;
 mod on_demand;

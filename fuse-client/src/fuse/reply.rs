@@ -101,10 +101,13 @@ pub(super) fn with_lifetime(
     answer: impl FnOnce(Lifetimes, &FileAttr),
 ) {
     let coherence = fs.coherence();
-    let attr = FileAttr {
+    let mut attr = FileAttr {
         ino: INodeNo(coherence.translate(entry.attr.ino)),
         ..file_attr(&entry.attr)
     };
+    if name.is_none() && coherence.shows_as_removed(&entry.attr) {
+        attr.nlink = 0;
+    }
     let _gate = coherence.gate();
     if name.is_some() {
         coherence.kernel_given(entry.attr.ino);

@@ -94,6 +94,7 @@ impl Mounted {
         Box::pin(async move {
             self.give_up_in(within);
             if self.ended.borrow().is_none() {
+                self.shutdown.collect_mapped_pages(within / 2).await;
                 if self.is_there() {
                     self.let_go();
                 }

@@ -2,8 +2,10 @@
 
 pub(crate) mod base;
 pub(crate) mod buffer;
+pub(crate) mod direct;
 pub(crate) mod handle;
 pub mod handles;
 pub mod inode;
 pub(crate) mod space;
 pub(crate) mod unflushed;
+pub(crate) mod writers;

@@ -374,6 +374,9 @@ impl Fs {
         how: WriteHow,
         data: &[u8],
     ) -> Option<FsResult<u32>> {
+        if self.data.wants_delegation(&file.inode) {
+            return None;
+        }
         self.kernel
             .buffer(file, how, data, Attempt::Immediate)
             .transpose()
@@ -387,6 +390,9 @@ impl Fs {
         data: Bytes,
         caller: Caller,
     ) -> FsResult<u32> {
+        if self.data.wants_delegation(&file.inode) {
+            Box::pin(self.data.regain_delegation(&file.inode)).await;
+        }
         self.kernel.write(file, how, data, caller).await
     }
 
@@ -429,6 +435,7 @@ impl Fs {
         caller: Caller,
     ) -> FsResult<u32> {
         self.losses().check_read(source.0.inode.ino)?;
+        target.0.writers.lock().note(caller.pid);
         self.kernel.copy_range(source, target, length, caller).await
     }
 

@@ -129,14 +129,14 @@ impl Outbox {
 
     /// Proposes a change and keeps every attribute that the reply tells.
     pub(crate) async fn mutate(&self, caller: Caller, op: Op) -> FsResult<Changed> {
-        self.mutate_if(caller, op, async { Ok(()) }).await
+        self.mutate_if(caller.into(), op, async { Ok(()) }).await
     }
 
     /// Like [`Self::mutate`], if `check` succeeds. It runs when all earlier deferred operations have
     /// their outcome.
     pub(crate) async fn mutate_if(
         &self,
-        caller: Caller,
+        caller: v1::Caller,
         op: Op,
         check: impl Future<Output = FsResult<()>>,
     ) -> FsResult<Changed> {
@@ -156,9 +156,9 @@ impl Outbox {
         }
         let begun = Instant::now();
         let (session, retry) = (self.cx.session(), self.prepare_retry(&op, None));
-        let mut answer = session.mutate(caller.into(), op).await;
+        let mut answer = session.mutate(caller, op).await;
         if let Some(op) = self.free_for_retry(retry, &answer).await {
-            answer = session.mutate(caller.into(), op).await;
+            answer = session.mutate(caller, op).await;
         }
         if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
             && let Some(inode) = own_content.and_then(|ino| self.cx.coherence.inodes.get(ino))

@@ -30,16 +30,30 @@ fn status_line(thread: u32, field: &str) -> Option<String> {
 /// How long a thread may take to fall asleep after it has sent its request.
 const SLEEP_WAIT: Duration = Duration::from_millis(100);
 
-/// Whether a thread that waits for a write is known to be in a call with RWF_NOAPPEND.
-pub(crate) fn asks_not_to_append(thread: u32) -> bool {
+/// The system call of a thread that waits for a reply, with its arguments.
+fn waiting_call(thread: u32) -> Option<String> {
     let deadline = Instant::now() + SLEEP_WAIT;
-    while let Some(call) = read(thread, "syscall") {
+    loop {
+        let call = read(thread, "syscall")?;
         if !call.starts_with("running") || Instant::now() >= deadline {
-            return has_noappend(&call);
+            return Some(call);
         }
         std::thread::sleep(Duration::from_micros(20));
     }
-    false
+}
+
+/// The number of that call.
+pub(crate) fn current_call(thread: u32) -> Option<libc::c_long> {
+    waiting_call(thread)?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
+}
+
+/// Whether a thread that waits for a write is known to be in a call with RWF_NOAPPEND.
+pub(crate) fn asks_not_to_append(thread: u32) -> bool {
+    waiting_call(thread).is_some_and(|call| has_noappend(&call))
 }
 
 /// `call` is the number of a system call and its six arguments. Source: proc_pid_syscall(5).
@@ -53,6 +67,7 @@ fn has_noappend(call: &str) -> bool {
 const CAP_CHOWN: u32 = 0;
 const CAP_DAC_OVERRIDE: u32 = 1;
 const CAP_FOWNER: u32 = 3;
+const CAP_FSETID: u32 = 4;
 
 fn has_capability(thread: u32, capability: u32) -> Option<bool> {
     let effective = u64::from_str_radix(status_line(thread, "CapEff:")?.trim(), 16).ok()?;
@@ -66,14 +81,22 @@ pub(crate) fn overrides_permissions(thread: u32) -> Option<bool> {
 
 /// Whether a thread is known to have CAP_FOWNER or CAP_CHOWN in a user namespace that maps `owner`.
 pub(crate) fn overrides_owner(thread: u32, owner: u32) -> bool {
+    let has = |capability: u32| has_capability(thread, capability) == Some(true);
+    (has(CAP_FOWNER) || has(CAP_CHOWN)) && maps_user(thread, owner)
+}
+
+/// The same for CAP_FSETID.
+pub(crate) fn keeps_setgid(thread: u32, owner: u32) -> bool {
+    has_capability(thread, CAP_FSETID) == Some(true) && maps_user(thread, owner)
+}
+
+/// Whether a thread's capabilities apply to the files of `owner`.
+pub(crate) fn maps_user(thread: u32, owner: u32) -> bool {
     let maps_owner = |line: &str| {
         let numbers: Vec<u64> = line.split_whitespace().flat_map(str::parse).collect();
         matches!(numbers[..], [_, first, count] if (first..first + count).contains(&owner.into()))
     };
-    let has = |capability: u32| has_capability(thread, capability) == Some(true);
-    (has(CAP_FOWNER) || has(CAP_CHOWN))
-        && std::fs::read_to_string(format!("/proc/{thread}/uid_map"))
-            .is_ok_and(|map| map.lines().any(maps_owner))
+    read(thread, "uid_map").is_some_and(|map| map.lines().any(maps_owner))
 }
 
 /// The supplementary groups of a thread.
@@ -84,6 +107,14 @@ pub(crate) fn groups_of(thread: u32) -> Option<Vec<u32>> {
 /// The process that a thread belongs to.
 pub(crate) fn process_of(thread: u32) -> Option<u32> {
     status(thread, "Tgid:")?.first().copied()
+}
+
+/// Whether `process` exists and has this thread.
+#[allow(unsafe_code, reason = "no crate wraps tgkill")]
+pub(crate) fn is_thread_of(thread: u32, process: u32) -> bool {
+    // SAFETY: The call takes only numbers, and signal 0 is not sent.
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
+    result == 0 || nix::errno::Errno::last() == nix::errno::Errno::EPERM
 }
 
 /// The user as whom a thread accesses files now.

@@ -45,6 +45,17 @@ impl Shutdown {
         self.lost.lock().extend(listed);
     }
 
+    /// Has the kernel write back what programs have changed through mappings. That needs the mount
+    /// point, and must come before [`Shutdown::reject_changes`].
+    #[doc(hidden)]
+    pub async fn collect_mapped_pages(&self, within: Duration) {
+        let collecting = Box::pin(self.fs.kernel.write_back_all_mappings());
+        let collected = tokio::time::timeout(within, collecting).await;
+        if collected != Ok(Ok(())) {
+            tracing::error!(?collected, "changes through memory mappings may be lost");
+        }
+    }
+
     /// Makes every later change fail with EROFS, so that nothing is acknowledged after the last flush.
     pub fn reject_changes(&self) {
         self.fs.cx.refuse_changes();

@@ -28,7 +28,8 @@ impl From<Caller> for v1::Caller {
             uid: caller.uid,
             gid: caller.gid,
             pid: caller.pid,
-            snapshot: false,
+            is_program: true,
+            ..Self::default()
         }
     }
 }

@@ -18,6 +18,7 @@ pub mod units;
 mod volume_path;
 pub mod whole_file;
 
+pub use self::buckets::Decisions;
 pub use self::buckets::{BucketAccess, credential_pair, no_second_bucket};
 pub use self::client::{
     Attached, Client, Deferral, Role, Setup, UnlockedKey, Worker, attach, attach_as, encode_metrics,

@@ -266,6 +266,20 @@ fn up_needs_nothing_and_keeps_what_was_written() {
     let process = start("last");
     assert_eq!(fs::read(point.join("file")).unwrap(), vec![9; 100_000]);
     stop(process);
+
+    let (home, copy) = (
+        scratch.path().join(".local/share/heliofs"),
+        scratch.path().join("copy"),
+    );
+    run(Command::new("cp").arg("-a").args([&home, &copy])).success();
+    let mut up = Command::new(HELIOFS);
+    up.args(["up", "--no-console", "--data-dir", "copy"]);
+    run(up.current_dir(scratch.path())).failure(1, "put a symbolic link");
+    fs::remove_dir_all(&home).unwrap();
+    std::os::unix::fs::symlink(copy, home).unwrap();
+    let process = start("moved");
+    assert_eq!(fs::read(point.join("file")).unwrap(), vec![9; 100_000]);
+    stop(process);
 }
 
 #[test]
@@ -325,4 +339,32 @@ fn metrics_and_readiness_are_served() {
     );
     node.signal(nix::sys::signal::Signal::SIGTERM);
     assert!(node.wait(Duration::from_secs(20)).success());
+}
+
+#[test]
+fn destroy_spares_a_volume_whose_bucket_is_below_its_own_prefix() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("team", &[]);
+    let (inner, bucket) = (
+        cluster.volume_url("inner"),
+        cluster.directory.join("bucket/team"),
+    );
+    cluster
+        .run(&["format", &inner, "--bucket", bucket.to_str().unwrap()])
+        .success();
+    cluster
+        .run(&["destroy", &cluster.volume_url("team"), "--yes"])
+        .success();
+    assert!(bucket.join("inner/.heliofs-volume").exists());
+    assert!(!bucket.join(".heliofs-volume").exists());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_keeps_the_directory_of_its_bucket_open() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (mount, bucket) = (cluster.mount("vol"), cluster.directory.join("bucket"));
+    let mut open = fs::read_dir(format!("/proc/{}/fd", mount.worker())).unwrap();
+    assert!(open.any(|it| fs::read_link(it.unwrap().path()).is_ok_and(|it| it == bucket)));
 }

@@ -302,3 +302,16 @@ fn systemd_mounts_at_boot_what_was_added_to_fstab() {
             .is_symlink()
     );
 }
+
+#[test]
+fn the_copy_of_another_build_is_replaced_with_force_and_named_otherwise() {
+    let (image, line) = (Image::new(), "fstab helio://a/v /photos --write");
+    image.init(line, &[]).success();
+    let copy = image.at("/usr/local/bin/heliofs");
+    fs::write(&copy, "an earlier release").unwrap();
+    let said = image.init(line, &[]).success().out;
+    assert!(said.contains(copy.to_str().unwrap()), "{said}");
+    image.init(&format!("{line} --force"), &[]).success();
+    let length = |path: &str| fs::metadata(path).unwrap().len();
+    assert_eq!(length(copy.to_str().unwrap()), length(HELIOFS));
+}

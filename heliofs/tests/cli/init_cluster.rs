@@ -85,6 +85,15 @@ fn an_image_keeps_edited_settings_and_takes_no_other_host_s_file() {
         let line = format!("init fstab helio://a/v /photos -o cache-dir={cache} --root image");
         heliofs(folder, &line).failure(2, why);
     }
+    let fstab = |option| {
+        heliofs(
+            folder,
+            &format!("init fstab helio://a/v /photos -o {option}"),
+        )
+    };
+    fstab("passphrase-file=secret").failure(2, "absolute path");
+    let line = fstab("wait-for-cluster=5m").success().out;
+    assert!(line.contains("x-systemd.mount-timeout=360s"), "{line}");
 
     install("west-a.node --listen 0.0.0.0").success();
     let settings = fs::read_to_string(etc.join("node.toml")).unwrap();

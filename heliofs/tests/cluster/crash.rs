@@ -497,3 +497,30 @@ fn a_dead_mount_is_cleared_away_and_its_synced_data_is_there() {
         (!support::mount::is_mounted(&mount.path)).then_some(())
     });
 }
+
+#[test]
+fn a_removal_that_would_cost_the_majority_is_rejected() {
+    let mut cluster = Cluster::start();
+    let (leader, dead) = (cluster.leader(), cluster.follower());
+    cluster.kill_node(dead);
+    let raft = |command, node: usize| {
+        let id = cluster.nodes[node].id.to_string();
+        cluster.run(&["raft", command, &cluster.url(), &id])
+    };
+    raft("remove", 3 - leader - dead).failure(1, "would have no majority");
+    raft("remove", dead).success();
+}
+
+#[test]
+fn a_node_whose_write_ahead_log_was_deleted_does_not_start() {
+    let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    cluster.kill_node(0);
+    let mut find = std::process::Command::new("find");
+    find.arg(&cluster.nodes[0].data_dir);
+    support::cluster::run(find.args(["-name", "*.log", "-delete"])).success();
+    cluster.spawn_node(0);
+    let mut process = cluster.nodes[0].process.take().unwrap();
+    assert_eq!(process.wait(Duration::from_secs(60)).code(), Some(1));
+    process.wait_for_line("`*.log` is missing");
+}

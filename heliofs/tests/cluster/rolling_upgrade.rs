@@ -308,3 +308,35 @@ fn a_volume_that_is_created_while_a_node_is_down_has_the_version_of_the_others()
     cluster.format_file("second", &[]);
     assert_eq!(cluster.volume("second")["core_level"], CORE_LEVEL_MAX);
 }
+
+#[test]
+fn a_new_volume_has_the_version_of_the_others_while_versions_are_kept() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[KEEP]);
+    cluster.format_file("first", &[]);
+    let url = cluster.volume_url("first");
+    cluster
+        .run(&["config", &url, "--core-level", "17"])
+        .success();
+    cluster.format_file("second", &[]);
+    assert_eq!(cluster.volume("second")["core_level"], 17);
+}
+
+#[test]
+fn a_promoted_volume_keeps_its_version_for_its_former_source() {
+    let source = Cluster::with_dirs(1, |_, _| None, &["--pretend-core-level", "17"]);
+    source.format_file("rolled", &[]);
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, "rolled");
+    let (url, token) = (
+        mirror.volume_url("rolled"),
+        source.token_file.to_str().unwrap(),
+    );
+    let promote = ["mirror", "promote", &url, "--source-token-file", token];
+    mirror.run(&promote).success();
+    let leader = mirror.nodes[0].process.as_ref().unwrap();
+    wait_for("the leader's decision", Duration::from_secs(60), || {
+        assert_eq!(mirror.volume("rolled")["core_level"], 17);
+        let log = leader.log();
+        log.contains("the promoted volume keeps").then_some(())
+    });
+}

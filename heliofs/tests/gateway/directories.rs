@@ -224,3 +224,21 @@ fn a_file_that_grows_can_be_downloaded_meanwhile() {
     drop(log);
     mount.unmount();
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_bucket_stays_while_it_lists_a_directory_or_has_one_with_a_quota() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let claim = mount.join("bucket/claim");
+    fs::create_dir_all(&claim).unwrap();
+    let remove = || gateway.ask("DELETE", "bucket", &[]);
+    expect(remove(), 409, &["BucketNotEmpty"]);
+    let set = ["quota", "set", claim.to_str().unwrap(), "--capacity", "1M"];
+    cluster.run(&set).success();
+    expect(gateway.ask("DELETE", "bucket/claim/", &[]), 204, &[]);
+    expect(remove(), 409, &["BucketNotEmpty"]);
+    fs::remove_dir(claim).unwrap();
+    expect(remove(), 204, &[]);
+    mount.unmount();
+}

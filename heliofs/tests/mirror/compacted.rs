@@ -140,8 +140,14 @@ fn former_objects_that_nobody_has_looked_for_since_a_reload_are_kept() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_planned_promotion_returns_only_to_former_objects_that_are_intact() {
-    let regions = replicated(1);
+fn a_promotion_with_the_source_bucket_returns_only_to_former_objects_that_are_intact() {
+    for flags in [&[][..], &FORCE] {
+        promote_with_rotten_former_objects(flags);
+    }
+}
+
+fn promote_with_rotten_former_objects(flags: &[&str]) {
+    let mut regions = replicated(1);
     compact(&regions.source, &[]);
     catch_up(&regions.source, &regions.mirror, VOLUME);
     run(&regions.source, "gc", &["--delete"]);
@@ -150,7 +156,10 @@ fn a_planned_promotion_returns_only_to_former_objects_that_are_intact() {
             fs::write(regions.bucket(region).join(VOLUME).join(&name), "rot").unwrap();
         }
     }
-    promote(&regions.mirror, &[]).success();
+    if !flags.is_empty() {
+        regions.source.kill_node(0);
+    }
+    promote(&regions.mirror, flags).success();
     let mount = regions.mirror.mount(VOLUME);
     wait_for("the copies", Duration::from_secs(120), || {
         (regions.copies()["pending_segments"] == 0).then_some(())
@@ -220,4 +229,58 @@ fn a_mirror_is_mounted_and_promoted_after_its_source_was_formatted_again() {
         fs::write(mount.join("new"), noise(200_000, 1)).unwrap();
         mount.unmount();
     }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn what_a_dump_holds_is_copied_although_it_was_removed_first() {
+    crate::support::always_upload();
+    for is_promoted in [false, true] {
+        let regions = Regions::start(1);
+        regions.give_bucket(&[]).success();
+        regions.complete();
+        let mount = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
+        for (seed, name) in [(1, "first"), (2, "held")] {
+            fs::write(mount.join(name), noise(200_000, seed)).unwrap();
+            catch_up(&regions.source, &regions.mirror, VOLUME);
+        }
+        mount.unmount();
+        let mut writer = &regions.source;
+        if is_promoted {
+            let token = regions.source.token_file.to_str().unwrap();
+            promote(&regions.mirror, &["--source-token-file", token]).success();
+            writer = &regions.mirror;
+        }
+        let dump = regions.mirror.directory.join("dump.json");
+        let hold = [dump.to_str().unwrap(), "--hold", "nightly"];
+        run(&regions.mirror, "dump", &hold);
+        run(writer, "rmr", &["/held"]);
+        wait_for("the freed segment", Duration::from_secs(60), || {
+            (regions.mirror.volume(VOLUME)["segments"] == 1).then_some(())
+        });
+        copy_all(&regions.mirror);
+        assert_eq!(regions.objects("mirror").len(), 2, "{is_promoted}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn gc_spares_a_dump_that_was_held_before_the_promotion_of_a_mirror_with_one_bucket() {
+    crate::support::always_upload();
+    let regions = Regions::start(1);
+    let mount = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
+    fs::write(mount.join("held"), noise(200_000, 1)).unwrap();
+    mount.unmount();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    let dump = regions.mirror.directory.join("dump.json");
+    let hold = [dump.to_str().unwrap(), "--hold", "nightly"];
+    run(&regions.mirror, "dump", &hold);
+    run(&regions.source, "rmr", &["/held"]);
+    wait_for("the freed segment", Duration::from_secs(60), || {
+        (regions.mirror.volume(VOLUME)["segments"] == 0).then_some(())
+    });
+    let token = regions.source.token_file.to_str().unwrap();
+    promote(&regions.mirror, &["--source-token-file", token]).success();
+    run(&regions.mirror, "gc", &["--delete"]);
+    assert_eq!(regions.objects("source").len(), 1);
 }

@@ -160,6 +160,29 @@ fn the_root_and_an_open_directory_show_an_acl_that_was_set_without_a_session() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_file_that_was_renamed_without_a_session_shows_its_new_acl() {
+    let cluster = cluster();
+    let (here, there) = (cluster.mount("vol"), cluster.mount("vol"));
+    std::fs::write(there.join("before"), "").unwrap();
+    let has_acl = |name| {
+        let none = &mut [0_u8; 0][..];
+        rustix::fs::getxattr(here.join(name), "system.posix_acl_access", none).is_ok()
+    };
+    assert!(!has_acl("before"));
+    // The mount remembers for two seconds which attributes it has given to the kernel.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    super::fencing::lose_session(&cluster, &here);
+    let mut change = Command::new("sh");
+    change.args(["-c", "setfacl -m u:7:r before . && mv before after"]);
+    run(change.current_dir(&there.path)).success();
+    support::wait_for("the root's ACL", super::vanishing::PATIENCE, || {
+        has_acl("").then_some(())
+    });
+    assert!(has_acl("after"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_reader_sees_unlocked_appends_where_they_are_stored() {
     on_two_mounts(
         "

@@ -139,6 +139,10 @@ fn what_databases_and_editors_are_done_with_stays_in_the_trash() {
     fs::write(mount.join("d/new.db-journal"), "the other half").unwrap();
     fs::remove_file(mount.join("d/new.db")).unwrap();
     fs::remove_file(mount.join("d/new.db-journal")).unwrap();
+    // `rsync --delete` removes the log first.
+    let logged = ["d/live.db", "d/live.db-wal"].map(|name| mount.join(name));
+    logged.iter().for_each(|it| fs::write(it, "rows").unwrap());
+    (logged.iter().rev()).for_each(|it| fs::remove_file(it).unwrap());
     fs::remove_dir_all(mount.join("d")).unwrap();
 
     let url = cluster.volume_url("shop");
@@ -147,7 +151,13 @@ fn what_databases_and_editors_are_done_with_stays_in_the_trash() {
     assert_eq!(names(&mount.path), [".trash", "d", "index", "shop.db"]);
     assert_eq!(
         names(&mount.join("d")),
-        ["new.db", "new.db-journal", "old.db"]
+        [
+            "live.db",
+            "live.db-wal",
+            "new.db",
+            "new.db-journal",
+            "old.db"
+        ]
     );
     // Who names it gets it.
     cluster
@@ -285,4 +295,123 @@ fn turning_the_trash_off_empties_it_and_spares_other_names() {
         .success();
     assert!(mount.join(".trash/2026-11-22-07").exists());
     cluster.run(&["rmr", &url, "/.trash"]).success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_trash_is_not_turned_on_while_a_user_owns_its_name() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (mount, url) = (cluster.mount("vol"), cluster.volume_url("vol"));
+    fs::create_dir(mount.join(".trash")).unwrap();
+    std::os::unix::fs::chown(mount.join(".trash"), Some(1000), None).unwrap();
+    assert_eq!(names(&mount.path), [".trash"]);
+    let turn_on = || cluster.run(&["config", &url, "--trash-days", "1"]);
+    turn_on().failure(1, "the trash would keep nothing");
+    fs::rename(mount.join(".trash"), mount.join("own")).unwrap();
+    turn_on().success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_tree_that_was_removed_whole_comes_back_without_its_earlier_removals() {
+    let (cluster, mount) = with_trash();
+    let url = cluster.volume_url("vol");
+    fs::create_dir(mount.join("set")).unwrap();
+    for part in ["set/old", "set/new"] {
+        fs::write(mount.join(part), "rows").unwrap();
+    }
+    fs::remove_file(mount.join("set/old")).unwrap();
+    cluster.run(&["rmr", &url, "/set"]).success();
+    for expected in [&["new"][..], &["new", "old"]] {
+        cluster
+            .run(&["restore", &url, "/set", "--put-back"])
+            .success();
+        assert_eq!(names(&mount.join("set")), expected);
+    }
+}
+
+fn with_trash() -> (Cluster, support::Mount) {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &["--trash-days", "1"]);
+    let mount = cluster.mount("vol");
+    (cluster, mount)
+}
+
+fn put_back(cluster: &Cluster, path: &str) -> support::Ran {
+    cluster.run(&["restore", &cluster.volume_url("vol"), path, "--put-back"])
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_removed_lock_file_has_no_link_until_it_is_restored() {
+    let (cluster, here) = with_trash();
+    let there = cluster.mount("vol");
+    let waiter = fs::File::create(here.join("lock")).unwrap();
+    for remover in [&here, &there] {
+        fs::remove_file(remover.join("lock")).unwrap();
+        waiter.lock().unwrap();
+        wait_for("no link", Duration::from_secs(30), || {
+            (waiter.metadata().unwrap().nlink() == 0).then_some(())
+        });
+        put_back(&cluster, "/lock").success();
+        assert_eq!(fs::metadata(here.join("lock")).unwrap().nlink(), 1);
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_removed_directory_takes_no_new_files_until_it_is_restored() {
+    use rustix::fs::{Mode, mkdirat, renameat};
+    let (cluster, mount) = with_trash();
+    fs::create_dir_all(mount.join("job/out")).unwrap();
+    fs::write(mount.join("result"), "").unwrap();
+    let [root, out] = ["", "job/out"].map(|it| fs::File::open(mount.join(it)).unwrap());
+    cluster
+        .run(&["rmr", &cluster.volume_url("vol"), "/job"])
+        .success();
+    let gone = Err(rustix::io::Errno::NOENT);
+    assert_eq!(mkdirat(&out, "new", Mode::RWXU), gone);
+    assert_eq!(renameat(&root, "result", &out, "result"), gone);
+    put_back(&cluster, "/job").success();
+    mkdirat(&out, "new", Mode::RWXU).unwrap();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn names_that_are_not_utf8_and_all_hard_links_come_back() {
+    use std::os::unix::ffi::OsStrExt;
+    let (cluster, mount) = with_trash();
+    let days = ["monday", "tuesday"].map(|it| mount.join(it));
+    days.iter().for_each(|it| fs::create_dir(it).unwrap());
+    for name in [b"\xe0", b"\xe1"].map(|it| std::ffi::OsStr::from_bytes(it)) {
+        fs::write(days[0].join(name), "").unwrap();
+        fs::hard_link(days[0].join(name), days[1].join(name)).unwrap();
+    }
+    days.iter().for_each(|it| fs::remove_dir_all(it).unwrap());
+    wait_for("the first names", Duration::from_secs(30), || {
+        let listed = cluster.run(&["restore", &cluster.volume_url("vol"), "/monday"]);
+        (listed.out.matches("/monday/").count() == 3).then_some(())
+    });
+    for (day, path) in days.iter().zip(["/monday", "/tuesday"]) {
+        put_back(&cluster, path).success();
+        assert_eq!(fs::read_dir(day).unwrap().count(), 2, "{path}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_file_is_not_restored_into_a_tree_that_stays_in_the_trash() {
+    let (cluster, mount) = with_trash();
+    fs::create_dir_all(mount.join("tree/inner")).unwrap();
+    fs::write(mount.join("tree/inner/file"), "").unwrap();
+    fs::remove_file(mount.join("tree/inner/file")).unwrap();
+    cluster
+        .run(&["rmr", &cluster.volume_url("vol"), "/tree"])
+        .success();
+    let failed = put_back(&cluster, "/tree/inner/file");
+    assert_eq!(failed.code, 1);
+    put_back(&cluster, "/tree").success();
+    put_back(&cluster, "/tree/inner/file").success();
+    assert!(mount.join("tree/inner/file").exists());
 }

@@ -1,9 +1,9 @@
 //! What other hosts get of a file whose writer has not committed everything yet.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use nix::errno::Errno;
 
@@ -299,7 +299,11 @@ fn a_killed_helper_does_not_reject_what_its_parent_writes_beside_another_host() 
     let helper = helper.arg("1000").stdout(ours.try_clone().unwrap());
     let mut helper = helper.spawn().unwrap();
     let outage = Outage::begin(&cluster.directory.join("bucket"));
-    ours.write_all(&noise(300_000, 1)).unwrap();
+    let data = noise(300_000, 1);
+    ours.write_all(&data[..10]).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| ours.write_all(&data[10..]).unwrap());
+    });
     helper.kill().unwrap();
     helper.wait().unwrap();
     // A delegation for the helper would keep this waiting for the bucket.
@@ -307,7 +311,7 @@ fn a_killed_helper_does_not_reject_what_its_parent_writes_beside_another_host() 
     theirs.sync_all().unwrap();
     outage.end();
     ours.sync_all().unwrap();
-    let expected = [&noise(300_000, 1)[..], b"end"].concat();
+    let expected = [&data[..], b"end"].concat();
     assert!(fs::read(there.join("out")).unwrap() == expected);
 }
 
@@ -703,4 +707,71 @@ fn fallocate_fails_if_the_volume_is_too_small() {
     let allocate = |bytes| nix::fcntl::posix_fallocate(&file, 0, bytes);
     assert_eq!(allocate(3 << 20), Err(Errno::ENOSPC));
     assert_eq!(allocate(1 << 20), Ok(()));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_failed_direct_write_does_not_truncate_what_another_host_has_added() {
+    let cluster = without_expiry(1);
+    let script = "
+fd = os.open('out', os.O_WRONLY | os.O_CREAT | os.O_DIRECT)
+with open(f'{there}/out', 'r+b') as other:
+    other.write(b'x' * SIZE)
+assert libc.pwrite(fd, ctypes.c_void_p(4096), 4096, ctypes.c_long(SIZE)) < 0
+assert read(f'{there}/out') == b'x' * SIZE
+os.ftruncate(fd, 0)
+assert read(f'{there}/out') == b''
+";
+    run(script, &cluster.mount("vol"), &cluster.mount("vol"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_next_holder_of_a_lock_file_sees_the_size_of_another_file() {
+    let cluster = without_expiry(1);
+    let script = "
+open('data', 'w').close()
+locks = [os.open(f'{host}/lock', os.O_RDWR | os.O_CREAT) for host in (here, there)]
+for size in range(1, 300):
+    fcntl.flock(locks[0], fcntl.LOCK_EX)
+    seen = []
+    def look():
+        fcntl.flock(locks[1], fcntl.LOCK_EX)
+        seen.append(os.stat(f'{there}/data').st_size)
+        fcntl.flock(locks[1], fcntl.LOCK_UN)
+    (reader := threading.Thread(target=look)).start()
+    with open('data', 'ab') as data:
+        data.write(b'x')
+    fcntl.flock(locks[0], fcntl.LOCK_UN)
+    reader.join()
+    assert seen == [size]
+";
+    run(script, &cluster.mount("vol"), &cluster.mount("vol"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_that_is_told_to_stop_stores_the_pages_of_a_live_mapping() {
+    let cluster = without_expiry(1);
+    let (mut here, there) = (cluster.mount("vol"), cluster.mount("vol"));
+    let script = "
+import mmap, sys
+file = open(sys.argv[1], 'r+b')
+pages = mmap.mmap(file.fileno(), 0)
+pages[:] = b'new'
+print(flush=True)
+input()
+";
+    fs::write(here.join("file"), "old").unwrap();
+    let mut python = Command::new("python3");
+    python.args(["-c", script]).arg(here.join("file"));
+    python.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut job = python.spawn().unwrap();
+    job.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    here.process.signal(nix::sys::signal::Signal::SIGTERM);
+    let status = here.process.wait(PATIENCE);
+    job.kill().unwrap();
+    job.wait().unwrap();
+    assert!(status.success());
+    assert_eq!(fs::read(there.join("file")).unwrap(), b"new");
 }

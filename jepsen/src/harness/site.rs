@@ -387,9 +387,14 @@ impl Site {
     pub(crate) fn replace_node(&mut self, index: usize) {
         let url = self.cluster.url();
         let old = self.cluster.nodes[index].id;
-        self.cluster
-            .run(&["raft", "remove", &url, &old.to_string()])
-            .success();
+        let remove = ["raft", "remove", &url, &old.to_string()];
+        // Another node may still be starting after the previous fault.
+        let removed = wait_for(
+            "a majority without the node",
+            Duration::from_secs(60),
+            || Some(self.cluster.run(&remove)).filter(|it| !it.err.contains("no majority")),
+        );
+        removed.success();
         self.cluster.kill_node(index);
         let new = self
             .cluster

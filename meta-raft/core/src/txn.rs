@@ -357,6 +357,23 @@ impl<V: View> Txn<V> {
         Ok(())
     }
 
+    /// Rejects taking `inode` out of a sticky `directory`, if the mount has checked another entry.
+    pub(crate) fn check_sticky(
+        &self,
+        directory: &InodeRecord,
+        inode: &InodeRecord,
+    ) -> Result<(), FsError> {
+        const STICKY: u32 = 0o1000;
+        if self.caller.obeys_sticky
+            && self.has(Feature::OwnerChecks)
+            && directory.mode & STICKY != 0
+            && ![directory.uid, inode.uid].contains(&self.caller.uid)
+        {
+            return Err(FsError::NotPermitted);
+        }
+        Ok(())
+    }
+
     /// Refuses (`READ_ONLY`) to change what belongs to a snapshot, unless the caller makes or removes snapshots, or is the system.
     pub(crate) fn changeable(&self, inode: &InodeRecord) -> Result<(), FsError> {
         // Any command may add to a keeper, behind the back of one that has read it.

@@ -1,6 +1,6 @@
 //! Raises volumes to this build's core level, once all nodes and mirrors know it. One that does not would stop at it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -93,10 +93,6 @@ impl CoreLevels {
         level
     }
 
-    pub(crate) fn raises(&self) -> bool {
-        self.raises
-    }
-
     fn forget(&self) {
         self.nodes.store(0, Ordering::Relaxed);
         self.mirrors.lock().clear();
@@ -106,6 +102,7 @@ impl CoreLevels {
 /// Until cancelled.
 pub(crate) async fn run(ctx: Context, admin: RaftAdmin, cancel: CancellationToken) {
     let looks = async {
+        let mut told = HashSet::new();
         // Not at the first ones: mirrors have yet to report.
         for number in (0..TELL_EVERY).cycle().skip(TELL_EVERY - 10) {
             next_tick(LOOK_EVERY).await;
@@ -113,7 +110,7 @@ pub(crate) async fn run(ctx: Context, admin: RaftAdmin, cancel: CancellationToke
                 ctx.core_levels.forget();
                 continue;
             }
-            if let Err(found) = look(&ctx, &admin, number == 0).await {
+            if let Err(found) = look(&ctx, &admin, number == 0, &mut told).await {
                 ctx.damage.report("a volume's settings", &found);
             }
         }
@@ -129,7 +126,13 @@ fn behind(ctx: &Context, volume: VolumeId) -> Result<Option<v1::VolumeSettings>,
     Ok(settings.filter(|settings| settings.core_level < core_level_known()))
 }
 
-async fn look(ctx: &Context, admin: &RaftAdmin, tells: bool) -> Result<(), Corruption> {
+/// `told` has the promoted volumes that the log has named.
+async fn look(
+    ctx: &Context,
+    admin: &RaftAdmin,
+    tells: bool,
+    told: &mut HashSet<u32>,
+) -> Result<(), Corruption> {
     let mut volumes = Vec::new();
     for volume in ctx.state.volumes() {
         volumes.extend(behind(ctx, VolumeId(volume.id))?.map(|_| volume));
@@ -140,6 +143,17 @@ async fn look(ctx: &Context, admin: &RaftAdmin, tells: bool) -> Result<(), Corru
     }
     for volume in volumes.iter().filter(|volume| volume.mirror.is_none()) {
         let mut mirrors = ctx.core_levels.of_mirrors(&ctx.state, VolumeId(volume.id));
+        // The former source may still rejoin, and has no slot that tells its release.
+        if mirrors.is_empty() && ctx.state.regions(VolumeId(volume.id)).promoted {
+            if told.insert(volume.id) || tells {
+                tracing::warn!(
+                    volume = volume.name,
+                    "the promoted volume keeps its old feature version until it has a mirror \
+                     again, or `heliofs config --core-level` raises it"
+                );
+            }
+            continue;
+        }
         mirrors.retain(|(_, level)| *level < core_level_known());
         if let Some((mirror, _)) = mirrors.first() {
             if tells {

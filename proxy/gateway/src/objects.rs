@@ -113,7 +113,7 @@ impl Objects {
                 uid: owner.0,
                 gid: owner.1,
                 pid: std::process::id(),
-                snapshot: false,
+                ..v1::Caller::default()
             },
         }
     }
@@ -261,7 +261,7 @@ impl Objects {
                 "this bucket is the root directory and cannot be deleted",
             ));
         };
-        self.remove_directories(top).await?;
+        self.remove_directories(bucket, top).await?;
         self.remove_uploads(bucket, top).await?;
         let above = self
             .session()

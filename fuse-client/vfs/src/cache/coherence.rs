@@ -387,13 +387,31 @@ impl Coherence {
         self.dentries.removed.release(ino);
     }
 
-    /// Whether the kernel is sure not to have taken `uid` for the owner of the inode of `attr`.
-    pub(crate) fn kernel_rules_out_owner(&self, attr: &v1::Attr, uid: u32) -> bool {
+    /// Whether `holds` is known to be true of each user and group that the kernel may have taken for
+    /// the inode's when it checked the current call.
+    pub(crate) fn for_all_owners(&self, attr: &v1::Attr, holds: impl Fn(u32, u32) -> bool) -> bool {
+        let mut owners = self.dentries.lock().owners(attr.ino);
         if attr.kind() == v1::FileKind::File {
-            let access = self.views.get(attr.ino).and_then(|it| it.access);
-            return access.is_some_and(|(_, owner, _)| owner != uid);
+            // The kernel may have ignored all that this worker has told it.
+            match self.views.get(attr.ino).and_then(|it| it.access) {
+                Some((_, uid, gid)) => owners.push((uid, gid)),
+                None => return false,
+            }
         }
-        self.dentries.lock().has_never_owned(attr.ino, uid)
+        !owners.is_empty() && owners.into_iter().all(|(uid, gid)| holds(uid, gid))
+    }
+
+    /// Whether a file is in the trash, and the kernel knows it only by its former name. Programs
+    /// tell by its link count that a lock file was removed.
+    #[doc(hidden)]
+    pub fn shows_as_removed(&self, attr: &v1::Attr) -> bool {
+        attr.flags & v1::AttrFlag::Trashed as u32 != 0
+            && attr.kind() == v1::FileKind::File
+            && !self
+                .dentries
+                .lock()
+                .parents(attr.ino)
+                .contains(&attr.parent)
     }
 
     /// The kernel is about to lower the link count of the file that has this name, if there is one.
@@ -562,6 +580,14 @@ impl Coherence {
         self.files.told(ino).await;
     }
 
+    /// Makes the kernel drop all attributes that are known to be outdated. Their notices may be
+    /// waiting for a page, which attributes never do.
+    pub(crate) fn drop_outdated_attributes(&self) {
+        for ino in self.files.pending() {
+            self.invalidate_now(ino, None);
+        }
+    }
+
     /// Records whether a program on this host has a lock on `ino`.
     pub(crate) fn set_locked(&self, ino: u64, is_locked: bool) {
         if let Some(mut view) = self.views.get(ino) {
@@ -614,10 +640,11 @@ impl Coherence {
         for span in told {
             attrs.extend(span.attrs);
         }
-        // A cached ACL has no timeout, and programs reach these without a lookup that renews it.
+        // A cached ACL has no timeout, and the lookup of a new name does not renew it.
         if self.is_mounted() {
             attrs.push(self.root());
             attrs.extend(self.open_dirs.lock().keys());
+            attrs.extend(self.dentries.lock().inodes());
         }
         let directories = self.dentries.lock().directories();
         for directory in directories {

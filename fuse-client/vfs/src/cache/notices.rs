@@ -88,6 +88,11 @@ impl Notices {
         }
     }
 
+    /// The inodes about which the kernel is still to be told.
+    pub(crate) fn pending(&self) -> Vec<u64> {
+        self.queue.lock().inodes.keys().copied().collect()
+    }
+
     /// Gives `tell` one inode after the other, until [`Notices::close`]. Several threads may do so.
     pub(crate) fn run(&self, tell: impl Fn(u64, Outdated)) {
         let mut queue = self.queue.lock();

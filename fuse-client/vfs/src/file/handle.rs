@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 
 use crate::errno::Errno;
 use crate::file::buffer::fence::Fence;
+use crate::file::direct::DirectWrites;
 use crate::file::inode::Inode;
+use crate::file::writers::Writers;
 use crate::recovery::log::{Entry, OpenFile, Opener, Record};
 
 /// Which thread uses a handle. Its opener counts only until the first write, because a parent may
@@ -64,6 +66,8 @@ pub struct FileHandle {
     /// The users besides the opener who have written through it.
     pub(crate) other_writers: Mutex<Vec<u32>>,
     pub(crate) used_by: Mutex<UsedBy>,
+    pub(crate) writers: Mutex<Writers>,
+    pub(crate) direct_writes: Mutex<DirectWrites>,
     /// A write through it has asked for O_SYNC or O_DSYNC.
     #[doc(hidden)]
     pub syncs_writes: AtomicBool,
@@ -122,12 +126,33 @@ impl FileHandle {
             let mut used_by = self.used_by.lock();
             *used_by = used_by.and_writer(thread);
         }
+        self.writers.lock().note(thread);
         let mut others = self.other_writers.lock();
         if self.user() != Some(uid) && !others.contains(&uid) {
             others.push(uid);
             drop(others);
             self.record();
         }
+    }
+
+    /// Comes before the reply to a write with O_DIRECT.
+    #[doc(hidden)]
+    pub fn note_direct_write(&self, has_failed: bool) {
+        *self.direct_writes.lock() = if has_failed {
+            DirectWrites::Failed
+        } else {
+            DirectWrites::Possible
+        };
+    }
+
+    /// Whether the truncation that `thread` waits for only cleans up after such a write.
+    #[doc(hidden)]
+    pub fn is_cleanup(&self, thread: u32) -> bool {
+        let writes = *self.direct_writes.lock();
+        if writes == DirectWrites::Failed {
+            self.note_direct_write(false);
+        }
+        writes.explains_truncation(thread)
     }
 
     /// Sets [`Self::syncs_writes`].

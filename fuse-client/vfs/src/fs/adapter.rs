@@ -52,6 +52,11 @@ impl KernelSide<'_> {
         self.0.kernel.moves.after_close(ino).await;
     }
 
+    /// Precedes a truncation that has no handle.
+    pub async fn check_truncation(self, ino: u64, caller: Caller) -> FsResult<()> {
+        Box::pin(self.0.kernel.check_truncation(ino, caller)).await
+    }
+
     /// If the session has ended, waits a limited time for the next one.
     pub async fn await_session(self) {
         self.0.cx.renewed(&self.0.session()).await;

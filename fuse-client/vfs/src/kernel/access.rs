@@ -1,4 +1,4 @@
-//! The permission checks for an open of a file that another host has just created or changed.
+//! The permission checks for an open or a truncation of a file that another host has just created or changed.
 //!
 //! The kernel has checked only the directory, or the former mode. ESTALE makes it start over,
 //! but only once, and the race can repeat. The mount therefore checks the file itself.
@@ -11,7 +11,7 @@ use super::refresh::Caching;
 use crate::cache::coherence::view::{Access, access};
 use crate::errno::{Errno, FsResult};
 use crate::names::xattr::ACL_ACCESS;
-use crate::process::{groups_of, overrides_permissions};
+use crate::process::{groups_of, maps_user, overrides_permissions};
 use crate::types::Caller;
 
 /// Tags of ACL entries. Source: linux/posix_acl.h.
@@ -76,6 +76,25 @@ impl Kernel {
         self.refresher.revalidate(ino).await?;
         self.send_back(caller.pid, ino, Some(how.write));
         Err(Errno::STALE)
+    }
+
+    /// Repeats the check for a truncation by path. The kernel goes by the former permissions if
+    /// another call has kept the inode lock from their refresh.
+    pub(crate) async fn check_truncation(&self, ino: u64, caller: Caller) -> FsResult<()> {
+        if caller.uid == 0 {
+            return Ok(());
+        }
+        let file = self.names.get_attr(ino).await?.attr;
+        let view = self.cx.coherence.views.get(ino);
+        let was_checked = view.is_some_and(|it| it.has_access(&file) && !it.has_missed_refresh);
+        let is_allowed = was_checked
+            || self.may_open(&file, (false, true), caller).await?
+            || overrides_permissions(caller.pid) == Some(true) && maps_user(caller.pid, file.uid);
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Errno::ACCESS)
+        }
     }
 
     async fn may_open(

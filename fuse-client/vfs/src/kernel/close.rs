@@ -55,7 +55,7 @@ impl Kernel {
     /// The same for a known thread. Its process may only have inherited the descriptor.
     async fn sync_for(&self, file: &FileHandle, thread: u32) -> FsResult<()> {
         let protect = || async {
-            if file.is_writable && !is_bystander(file, thread) {
+            if file.is_writable && !self.is_bystander(&file.inode, thread) {
                 cancel::finish(Box::pin(self.data.protect(&file.inode))).await;
             }
         };
@@ -69,6 +69,20 @@ impl Kernel {
             protect().await;
         }
         synced
+    }
+
+    /// Whether the thread's process is known not to have written the file. Those that have may be
+    /// writing beside other hosts, and their own `close` protects their data.
+    fn is_bystander(&self, inode: &Inode, thread: u32) -> bool {
+        let Some(process) = process_of(thread) else {
+            return false;
+        };
+        let may_have_written = |file: &Arc<FileHandle>| {
+            file.is_writable
+                && file.inode.ino == inode.ino
+                && file.writers.lock().may_include(process)
+        };
+        !self.files.all().iter().any(may_have_written) && !inode.state().mapping.has_pages
     }
 
     /// Flushes the other files of the user of `process`, before a `close` ends its write lock on
@@ -135,15 +149,4 @@ impl Kernel {
             inode.is_linked.store(true, Ordering::Relaxed);
         }
     }
-}
-
-/// Whether only another process is known to have written through the handle. That one may be
-/// writing beside other hosts, and its own `close` protects its data.
-fn is_bystander(file: &FileHandle, thread: u32) -> bool {
-    let UsedBy::Writer(writer) = *file.used_by.lock() else {
-        return false;
-    };
-    let processes = process_of(writer).zip(process_of(thread));
-    processes.is_some_and(|(writing, closing)| writing != closing)
-        && !file.inode.state().mapping.has_pages
 }

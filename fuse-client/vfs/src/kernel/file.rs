@@ -95,6 +95,8 @@ impl Kernel {
             opener: file.opener.map_or_else(OnceLock::new, OnceLock::from),
             other_writers: Mutex::new(file.other_writers.clone()),
             used_by: Mutex::default(),
+            writers: Mutex::default(),
+            direct_writes: Mutex::default(),
             syncs_writes: AtomicBool::new(file.syncs_writes),
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(file.is_broken),

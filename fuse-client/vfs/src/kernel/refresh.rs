@@ -382,6 +382,10 @@ impl Refresher {
             if is_locked && may_grow {
                 self.grow_before_reply(offer).await;
             }
+            if is_locked {
+                let coherence = &self.cx.coherence;
+                coherence.dentries.lock().replace_attr(&offer.entry.attr);
+            }
             *probe.offer.lock() = Some(Ok(offer));
             Ok((offer.entry, Recipient::Probe))
         })

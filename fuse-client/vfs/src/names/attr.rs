@@ -98,8 +98,14 @@ impl Names {
     ) -> BoxFuture<'_, FsResult<Entry>> {
         Box::pin(async move {
             self.cx.writable()?;
+            let as_owner = needs_owner(&change) && self.check_owner(ino, caller).await?;
+            let (change, caller) = if as_owner {
+                Box::pin(self.check_group(ino, change, caller)).await?
+            } else {
+                (change, caller)
+            };
             let op = v1::SetAttr {
-                as_owner: needs_owner(&change) && self.check_owner(ino, caller).await?,
+                as_owner,
                 ..change.to_wire(ino)
             };
             if self.keeps_changes(ino) {

@@ -226,7 +226,7 @@ impl Names {
     ) -> FsResult<()> {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
-        self.check_sticky((parent, &name), caller).await?;
+        let checked = self.check_sticky(&[(parent, &name)], caller).await?;
         self.cx.coherence.kernel_unlinks((parent, &name));
         let op = v1::Unlink {
             parent,
@@ -239,7 +239,7 @@ impl Names {
             return Ok(());
         }
         let removable = self.check_removable(parent, &name);
-        let removal = self.outbox.mutate_if(caller, Op::Unlink(op), removable);
+        let removal = self.outbox.mutate_if(checked, Op::Unlink(op), removable);
         let changed = self.keeping((parent, &name), removal).await?;
         self.named(&changed, parent, &name, 0);
         if changed.reply.orphaned
@@ -268,9 +268,7 @@ impl Names {
             let name = Bytes::copy_from_slice(check_name(name)?);
             let new_name = Bytes::copy_from_slice(check_name(new_name)?);
             let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
-            for name in [from, to] {
-                self.check_sticky(name, caller).await?;
-            }
+            let checked = self.check_sticky(&[from, to], caller).await?;
             self.cx.coherence.kernel_unlinks(to);
             let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
             let rename = v1::Rename {
@@ -301,7 +299,7 @@ impl Names {
                 }
                 self.check_complete(from).await
             };
-            let renaming = self.outbox.mutate_if(caller, op, complete);
+            let renaming = self.outbox.mutate_if(checked, op, complete);
             let changed = self.keeping(to, renaming).await?;
             told();
             let reply = &changed.reply;
@@ -360,7 +358,7 @@ impl Names {
             // rely on it. It would not protect readers who use the new name.
             let changed = self
                 .outbox
-                .mutate_if(caller, op, self.commit_file(ino))
+                .mutate_if(caller.into(), op, self.commit_file(ino))
                 .await?;
             self.named(&changed, parent, &name, ino);
             changed.entry(&self.cx)

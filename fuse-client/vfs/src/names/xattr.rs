@@ -12,7 +12,7 @@ use meta_client::ClientError;
 
 use super::Names;
 use crate::errno::{Errno, FsResult};
-use crate::process::groups_of;
+use crate::process::{groups_of, keeps_setgid};
 use crate::types::AttrChange;
 use crate::types::Caller;
 
@@ -238,9 +238,11 @@ impl Names {
     }
 }
 
-/// Whether `caller` is not known to be in the group of a file.
+/// Whether `caller` is known neither to be in the group of a file nor to have CAP_FSETID for it.
 pub(super) fn is_outsider(caller: Caller, attr: &v1::Attr) -> bool {
-    attr.gid != caller.gid && !supplementary_groups(caller.pid).contains(&attr.gid)
+    attr.gid != caller.gid
+        && !supplementary_groups(caller.pid).contains(&attr.gid)
+        && !keeps_setgid(caller.pid, attr.uid)
 }
 
 /// The groups of a thread, as /proc tells; empty when it can't be known (then the caller counts as outside of the group).

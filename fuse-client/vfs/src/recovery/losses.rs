@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 
 use crate::errno::{Errno, FsResult};
 use crate::file::handle::{FileHandle, UsedBy};
+use crate::file::writers::Writers;
 use crate::fs::Fs;
 use crate::names::sync::Scope;
 use crate::recovery::cause::Cause;
@@ -75,6 +76,10 @@ impl<'a> Losses<'a> {
         let (uid, updates) = (caller.uid, flags & libc::O_ACCMODE == libc::O_RDWR);
         if let Ok(file) = self.fs.kernel.files.get(handle) {
             *file.used_by.lock() = UsedBy::opener(caller.pid);
+            *file.writers.lock() = Writers::none();
+            if flags & libc::O_DIRECT != 0 {
+                file.note_direct_write(false);
+            }
             file.opener.get_or_init(|| Opener { uid, updates });
             file.record();
         }

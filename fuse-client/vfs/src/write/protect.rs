@@ -79,20 +79,25 @@ impl Data {
         true
     }
 
+    /// Whether [`Self::regain_delegation`] would ask.
+    pub(crate) fn wants_delegation(&self, inode: &Inode) -> bool {
+        let stages = (self.storage.staging.as_ref()).is_some_and(|it| it.is_active());
+        if !stages {
+            return false;
+        }
+        let session = self.cx.session();
+        session.lease_valid() && !session.owes_write_lease(Ino(inode.ino)) && {
+            let state = inode.state();
+            state.data.is_empty() && state.needs_the_bucket(self.inline.inline_bytes_max())
+        }
+    }
+
     /// Asks for the delegation of a file that has lost it or never had one, so that its next `fsync`
     /// can be staged. The leader grants it if no other host has the file open.
     pub(crate) async fn regain_delegation(&self, inode: &Arc<Inode>) {
         let (session, ino) = (self.cx.session(), Ino(inode.ino));
-        let stages = (self.storage.staging.as_ref()).is_some_and(|it| it.is_active());
-        if !stages || !session.lease_valid() || session.owes_write_lease(ino) {
+        if !self.wants_delegation(inode) || !inode.state().data.begin_regain() {
             return;
-        }
-        {
-            let mut state = inode.state();
-            if !state.needs_the_bucket(self.inline.inline_bytes_max()) || !state.data.begin_regain()
-            {
-                return;
-            }
         }
         let (inode, lease_left) = (inode.clone(), session.lease_left());
         let asking = self.cx.runtime.spawn_boxed(async move {

@@ -528,7 +528,9 @@ fn slots(list: &mut List, region: &Region, volume: &Volume) {
         if let Some(why) = &slot.invalid {
             let why = text::sentence(why);
             list.add(Level::Warning, "slot", format!("{who} is invalid"))
-                .detail(format!("{why} Its mirror reloads when it returns."))
+                .detail(format!(
+                    "{why} Its mirror reloads when it returns, unless it waits for `mirror reload`."
+                ))
                 .run("If the mirror is gone for good", delete);
         } else if slot.paused {
             list.add(Level::Warning, "slot", format!("{who} is paused"))

@@ -354,6 +354,7 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
     let stored = credentials::store(target, &here, &writable).await;
     stored.map_err(|failure| or_back(failure, sealed))?;
     let promoted = target.cluster.promote_mirror(v1::PromoteMirrorRequest {
+        has_source_bucket: buckets.get(1).is_some_and(|it| it.whole.is_ok()),
         volume: target.volume.clone(),
         at: at.map(Into::into),
         fence,

@@ -112,6 +112,9 @@ pub async fn configure(
             .with_kind(ErrorKind::ReadOnly)
             .hint(format!("run the command at {}", mirror.source_url())));
     }
+    if options.trash_days.is_some_and(|days| days > 0) && volume.mirror.is_none() {
+        trash::expect_usable(target).await?;
+    }
     let fence = options.fence.resolve(volume.fence.as_ref())?;
     if fence.is_some() || options.fence.is_none() {
         guard::admin(&target.cluster).await?;

@@ -6,7 +6,6 @@
 
 mod findings;
 mod metadata;
-mod names;
 mod objects;
 mod repair;
 

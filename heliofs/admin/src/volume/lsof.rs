@@ -1,8 +1,5 @@
 //! Lists the files that clients have open or locked.
 
-use std::collections::BTreeMap;
-
-use futures::StreamExt;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::FileKind;
 use heliofs_sdk::internal::Target;
@@ -12,9 +9,7 @@ use serde::Serialize;
 
 use super::holders::Holder;
 use super::paths::{self, Place};
-
-/// Inodes whose paths are asked for at once.
-const ASKED: usize = 32;
+use super::shared::names;
 
 /// One client's use of one file.
 #[derive(Clone, Debug, Serialize)]
@@ -22,7 +17,7 @@ const ASKED: usize = 32;
 pub struct OpenFile {
     /// The file's inode.
     pub inode: u64,
-    /// Its path in the volume, or `None` if it has been unlinked.
+    /// Its path in the volume, or `None` if it has been unlinked. A file that snapshots share is listed for each.
     pub path: Option<String>,
     /// The client, and its locks on the file.
     #[serde(flatten)]
@@ -69,23 +64,19 @@ async fn find(session: &Session, target: &Target, places: &[Place]) -> Result<Ve
         return Ok(found);
     }
     let all: Vec<_> = Holder::all(target.cluster.list_opens(&target.volume, None).await?).collect();
-    let mut inos: Vec<u64> = all.iter().map(|(ino, _)| *ino).collect();
-    inos.dedup();
-    let named = futures::stream::iter(inos)
-        .map(async |ino| Ok::<_, Error>((ino, session.path_of(Ino(ino)).await?)));
-    let named: Vec<_> = named.buffer_unordered(ASKED).collect().await;
-    let paths: BTreeMap<u64, Option<String>> = named.into_iter().collect::<Result<_>>()?;
-    found.extend(all.into_iter().filter_map(|(ino, holder)| {
-        let path = paths.get(&ino).cloned().flatten();
-        let below = directories
-            .iter()
-            .any(|above| is_below(above, path.as_deref()));
-        below.then_some(OpenFile {
+    let paths = names::paths(session, all.iter().map(|(ino, _)| *ino).collect()).await?;
+    for (ino, holder) in all {
+        let named = paths
+            .get(&ino)
+            .map(|it| it.iter().cloned().map(Some).collect());
+        let mut named: Vec<Option<String>> = named.unwrap_or_else(|| vec![None]);
+        named.retain(|path| directories.iter().any(|it| is_below(it, path.as_deref())));
+        found.extend(named.into_iter().map(|path| OpenFile {
             inode: ino,
             path,
-            holder,
-        })
-    }));
+            holder: holder.clone(),
+        }));
+    }
     Ok(found)
 }
 

@@ -8,6 +8,7 @@ mod trash;
 
 use heliofs_proto::text::period;
 use heliofs_sdk::internal::Target;
+use heliofs_sdk::internal::units::show_time;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Session;
 use serde::Serialize;
@@ -19,6 +20,9 @@ use crate::progress::{Progress, Unit};
 use crate::volume::serialize;
 
 pub use self::choice::Choice;
+
+/// Removals that are further apart get a note.
+const ONE_REMOVAL_NANOS: i64 = 1_000_000_000;
 
 /// One removal in the trash. Names that are not UTF-8 are converted lossily.
 #[derive(Clone, Debug, Serialize)]
@@ -196,6 +200,17 @@ async fn put_back(
     let mut plan = plan(target, session, &removals, &paths, choice).await?;
     for word in choice.unmatched(&removals, &paths) {
         progress.note(&format!("warning: `{word}` selects nothing in the trash"));
+    }
+    let times = plan.steps.iter().filter_map(|step| removals[step.at].time);
+    if let Some((first, last)) = times.clone().min().zip(times.max())
+        && last - first > ONE_REMOVAL_NANOS
+    {
+        progress.note(&format!(
+            "note: these were removed between {} and {}, so they may include files that a program \
+             had discarded; `--at` restores one moment from the backup",
+            show_time(first),
+            show_time(last)
+        ));
     }
     let bar = progress.stage("restore", plan.steps.len() as u64, Unit::Items);
     let restored = back::carry_out(session, &removals, &mut plan, &*bar).await?;

@@ -10,6 +10,7 @@ pub mod holders;
 pub(crate) mod info;
 pub(crate) mod lineage;
 pub mod lookup;
+pub(crate) mod names;
 pub mod paths;
 pub(crate) mod read_only_credentials;
 pub mod segments;

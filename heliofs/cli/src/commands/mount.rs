@@ -81,7 +81,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &Settings {
         &self.serving.settings
     }
 
@@ -181,12 +181,14 @@ impl Options {
     }
 
     /// The mount's note, without what is only known once it is mounted.
-    fn note(&self, mount_point: PathBuf) -> Outcome<MountNote> {
-        Ok(MountNote {
+    fn note(&self, mount_point: PathBuf) -> MountNote {
+        // The working directory may be gone when a worker restarts.
+        let located = |file: &PathBuf| absolute(file.clone()).unwrap_or_else(|_| file.clone());
+        MountNote {
             mount_point,
             pid: std::process::id(),
-            token_file: self.access.token_file.clone().map(absolute).transpose()?,
-            tls_ca: self.access.tls_ca.clone().map(absolute).transpose()?,
+            token_file: self.access.token_file.as_ref().map(located),
+            tls_ca: self.access.tls_ca.as_ref().map(located),
             log_file: self.log_file(),
             subdir: self
                 .settings()
@@ -194,7 +196,7 @@ impl Options {
                 .clone()
                 .filter(|it| it.parent().is_some()),
             ..MountNote::default()
-        })
+        }
     }
 }
 
@@ -252,7 +254,7 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
         return output::line(format_args!("{} (process {pid})", show_ready(&ready)));
     }
     log::start(Role::Service, verbose, options.log_file().as_deref())?;
-    let note = options.note(mount_point)?;
+    let note = options.note(mount_point);
     let runtime = runtime(service_threads())?;
     if let Some(at) = &options.settings().at {
         return runtime.block_on(past::mount(&options, at, note, json));

@@ -38,7 +38,8 @@ pub(crate) struct Options {
     what: Vec<String>,
     /// Move the selection back to where it was. An entry stays in the trash if its name is in use
     /// again. Journals and lock files (such as FILE-journal, FILE-wal and FILE-shm) that were
-    /// deleted while FILE still existed also stay, unless you name them.
+    /// deleted while FILE still existed also stay, unless you name them. FILE-wal comes back with
+    /// FILE if that was not written again.
     #[arg(long)]
     put_back: bool,
     /// Instead of using the trash, copy one file or tree from the backup, as it was at this time or

@@ -32,6 +32,10 @@ use crate::show::{output, units};
 /// The volume's name.
 const VOLUME: &str = "local";
 
+// Names in the data directory.
+const BUCKET: &str = "bucket";
+const TOKEN: &str = "token";
+
 /// Everything has a default.
 #[derive(Args)]
 pub(crate) struct Options {
@@ -86,7 +90,7 @@ pub(crate) fn run(options: &Options, json: bool, verbose: u8) -> Outcome {
 fn token(data_dir: &Path) -> Outcome<(Token, PathBuf)> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
-    let path = data_dir.join("token");
+    let path = data_dir.join(TOKEN);
     match std::fs::OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -157,6 +161,10 @@ async fn serve(
         };
         let mut serving = options.serving.clone();
         serving.take_options(&mut Access::default(), Scope::Common, &[])?;
+        if serving.passphrase.passphrase_file.is_some() || serving.passphrase.encrypt_key.is_some() {
+            return Err(Failure::usage("the volume of `heliofs up` is not encrypted")
+                .hint("create an encrypted volume with `heliofs format --encrypt`"));
+        }
         if serving.settings.config.cache_dirs.is_empty() {
             serving.settings.config.cache_dirs.push(data_dir.join("cache"));
         }
@@ -209,11 +217,38 @@ fn start_console(bound: Bound, peers: &[String], token: Token) -> Outcome<(Serve
     Ok((served, link))
 }
 
+/// Fails for a data directory that was copied or moved, because its volume would go on using the
+/// bucket of the original.
+fn expect_in_place(storage: &StorageConfig, data_dir: &Path) -> Outcome {
+    let (recorded, own) = (Path::new(&storage.bucket), data_dir.join(BUCKET));
+    let is_local = storage.storage == storage::Storage::File.name() && recorded.ends_with(BUCKET);
+    let (Some(original), Ok(own)) = (recorded.parent().filter(|_| is_local), own.canonicalize())
+    else {
+        return Ok(());
+    };
+    let is_misplaced = match recorded.canonicalize() {
+        // `config --bucket` may have moved the objects to a directory of that name.
+        Ok(recorded) => recorded != own && original.join(TOKEN).exists(),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    };
+    if !is_misplaced {
+        return Ok(());
+    }
+    let (original, data_dir) = (original.display(), data_dir.display());
+    Err(Failure::new(format!(
+        "the volume in {data_dir} stores its objects in {}",
+        recorded.display()
+    ))
+    .hint(format!(
+        "if you have copied or moved {original}, put a symbolic link to {data_dir} in its place"
+    )))
+}
+
 /// Creates the volume at the first start.
 async fn ensure_volume(target: &Target, data_dir: &Path) -> Outcome {
     let cluster = &target.cluster;
     match cluster.get_volume(VOLUME).await {
-        Ok(_) => return Ok(()),
+        Ok(volume) => return expect_in_place(&volume.storage.unwrap_or_default(), data_dir),
         Err(ClusterError::NotFound(_)) => {}
         Err(error) => return Err(error.into()),
     }
@@ -221,7 +256,7 @@ async fn ensure_volume(target: &Target, data_dir: &Path) -> Outcome {
         name: VOLUME.to_owned(),
         storage: Some(StorageConfig {
             storage: storage::Storage::File.name().to_owned(),
-            bucket: data_dir.join("bucket").to_string_lossy().into_owned(),
+            bucket: data_dir.join(BUCKET).to_string_lossy().into_owned(),
             uuid: units::random_hex(),
             segment_bytes: 4 << 20,
             ..StorageConfig::default()

@@ -1,16 +1,19 @@
-//! Generates the table of feature versions in `docs/guide/upgrade.md`.
+//! Generates `docs/reference/feature-versions.md`.
 
 use std::collections::BTreeMap;
 
 use heliofs_proto::feature::Feature;
 
-use super::pages::{assert_file, repository, table};
+use super::pages::{assert_file, table};
 
 /// Every release has the versions up to this one.
 const OLDEST: Feature = Feature::TrashRenaming;
 
+const INTRODUCTION: &str = "# Feature versions\n\n\
+    The [upgrade guide](../guide/upgrade.md#feature-versions) explains when a volume gets one.\n";
+
 #[test]
-fn the_upgrade_guide_lists_each_feature_version() {
+fn the_reference_lists_each_feature_version() {
     assert!(Feature::ALL.is_sorted_by_key(|(it, _)| it.version()));
     let mut versions: BTreeMap<u32, String> = BTreeMap::new();
     for (feature, text) in Feature::ALL
@@ -22,12 +25,10 @@ fn the_upgrade_guide_lists_each_feature_version() {
     let rows = versions
         .into_iter()
         .map(|(it, text)| [it.to_string(), text]);
-    let guide = std::fs::read_to_string(repository().join("docs/guide/upgrade.md")).unwrap();
-    let (before, rest) = guide.split_once("\n| Feature version |").unwrap();
-    let (_, after) = rest.split_once("\n\n").unwrap();
     let table = table(["Feature version", "What it adds"], rows);
+    let table = (table.replace("](#", "](upgrade.md#")).replace("](", "](../guide/");
     assert_file(
-        "docs/guide/upgrade.md",
-        &format!("{before}{table}\n{after}"),
+        "docs/reference/feature-versions.md",
+        &format!("{INTRODUCTION}{table}"),
     );
 }

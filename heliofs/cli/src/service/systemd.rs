@@ -43,10 +43,13 @@ pub(crate) fn run(
     program: &str,
     arguments: impl IntoIterator<Item: AsRef<OsStr>>,
 ) -> Outcome<String> {
-    let output = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output();
+    output_of(Command::new(program).args(arguments))
+}
+
+/// The same for a prepared command.
+pub(crate) fn output_of(command: &mut Command) -> Outcome<String> {
+    let output = command.stdin(Stdio::null()).output();
+    let program = command.get_program().display();
     let output = output.while_(format_args!("run {program}"))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);

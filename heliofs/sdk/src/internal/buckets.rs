@@ -55,6 +55,16 @@ struct Bound {
     second: OnceLock<String>,
 }
 
+/// What the first worker of a mount has found the overrides to mean. A promotion or a rotation of
+/// the credentials would mislead a later one.
+#[derive(Clone, Debug, Default)]
+pub struct Decisions {
+    /// The uuids of the buckets that the overrides refer to, in their order.
+    pub tied: Vec<String>,
+    /// The uuids of the buckets for which the given credentials were the cluster's.
+    pub following: Vec<String>,
+}
+
 /// Both credentials or neither. `which` is the suffix of their flags.
 pub fn credential_pair(
     access: Option<String>,
@@ -195,8 +205,28 @@ impl BucketAccess {
     /// Ties each override to the bucket that it is first applied to. A promotion swaps the roles
     /// of the buckets, and one bucket's address or credentials must not be used for the other.
     pub fn for_one_volume(self) -> Self {
+        self.continuing(&Decisions::default())
+    }
+
+    pub(crate) fn decisions(&self) -> Decisions {
+        let bound = self.bound.iter().flat_map(|it| [&it.first, &it.second]);
+        let mut following: Vec<String> = self.following.lock().iter().cloned().collect();
+        following.sort();
+        Decisions {
+            tied: bound.map_while(|it| it.get().cloned()).collect(),
+            following,
+        }
+    }
+
+    /// Like [`Self::for_one_volume`], continuing with what another process has decided.
+    pub(crate) fn continuing(self, earlier: &Decisions) -> Self {
+        let tie = |at: usize| earlier.tied.get(at).cloned().map_or_default(OnceLock::from);
+        self.following.lock().extend(earlier.following.clone());
         Self {
-            bound: Some(Arc::default()),
+            bound: Some(Arc::new(Bound {
+                first: tie(0),
+                second: tie(1),
+            })),
             ..self
         }
     }
@@ -270,5 +300,8 @@ mod tests {
         assert_eq!(key_for(&access.clone(), "one", "old"), "old");
         assert_eq!(key_for(&access, "one", "new"), "new");
         assert_eq!(key_for(&access, "another bucket", "new"), "old");
+        let next = BucketAccess::new(access.first.clone(), BucketOverride::default());
+        let next = next.continuing(&access.decisions());
+        assert_eq!(key_for(&next, "one", "new"), "new", "in the next worker");
     }
 }

@@ -6,6 +6,7 @@ mod epochs;
 mod home;
 mod near;
 mod replica;
+mod staged;
 mod volume_key;
 
 use std::path::PathBuf;
@@ -29,6 +30,8 @@ use super::health::SessionHealth;
 use super::{BUILD, BucketAccess, KeySource, host_name, regions};
 use crate::config::{Config, MirrorRead};
 use crate::error::{Error, ErrorKind, Result, While};
+use crate::internal::buckets::Decisions;
+use crate::internal::readdress;
 
 /// A read that takes longer is asked for once more: stores that answer in milliseconds have moments like this.
 const HEDGE_AFTER: Duration = Duration::from_secs(1);
@@ -104,6 +107,8 @@ pub struct Worker {
     pub key: Option<UnlockedKey>,
     /// Whether the buckets must respond. A mount has to recover from a crash during an outage, too.
     pub checks_buckets: bool,
+    /// From the previous worker.
+    pub buckets: Decisions,
 }
 
 impl Default for Worker {
@@ -112,6 +117,7 @@ impl Default for Worker {
             pid: std::process::id(),
             key: None,
             checks_buckets: true,
+            buckets: Decisions::default(),
         }
     }
 }
@@ -183,6 +189,10 @@ pub fn attach_as(
             },
         };
         let (registry, volume) = (Registry::new(), regions.first().volume);
+        let setup = Setup {
+            buckets: setup.buckets.continuing(&worker.buckets),
+            ..setup
+        };
         let home = Home::new(
             setup,
             location,
@@ -231,8 +241,16 @@ pub fn attach_as(
                 );
             }
             let opened = open_buckets(&home, &welcome, &volume, worker.checks_buckets).await?;
+            let options = fs_options(&config, deferral, &welcome, follows, is_mount);
+            // After a crash, the cache disk may hang.
+            if let Some((staging, cache)) = options.staging.as_ref().zip(config.cache_dirs.first())
+                && worker.checks_buckets
+            {
+                staged::adopt(cache, &staging.directory, &welcome)
+                    .while_("take over the data that was staged before the promotion")?;
+            }
             Ok(Attached {
-                options: fs_options(&config, deferral, &welcome, follows, is_mount),
+                options,
                 session: session.clone(),
                 volume,
                 coherence,
@@ -259,7 +277,11 @@ async fn open_buckets(
 ) -> Result<Opened> {
     let (storage, second) = home.buckets(welcome)?;
     if !checks {
-        return Opened::again(home, welcome, &storage, second.as_ref());
+        let opened = Opened::again(home, welcome, &storage, second.as_ref())?;
+        if storage.bucket != readdress::of(welcome).0.bucket {
+            readdress::stop_if_foreign(&opened.reaches(), &storage, &welcome.prefix).await;
+        }
+        return Ok(opened);
     }
     if let Some(mirror) = &home.mirror {
         mirror.check(welcome).await?;
@@ -302,7 +324,7 @@ fn fs_options(
         defer_close: deferral.defers_close(),
         defer_names: deferral.defers_names(),
         staging: staging.map(|cache| StagingOptions {
-            directory: cache.join(&storage.uuid).join("staging"),
+            directory: staged::directory(cache, &storage.uuid),
             active: deferral.writeback,
             // The cache gives way earlier.
             free_ratio: config.free_space_ratio / 2.0,
@@ -355,6 +377,11 @@ impl Attached {
     /// The key of an encrypted volume, for the next worker.
     pub fn unlocked_key(&self) -> Option<UnlockedKey> {
         self.home.unlocked.get()
+    }
+
+    /// What the options for the buckets mean, for the next worker.
+    pub fn bucket_decisions(&self) -> Decisions {
+        self.home.access.decisions()
     }
 
     /// Starts a file system without a mount. On failure the session is detached.

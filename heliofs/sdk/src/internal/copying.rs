@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::object::backend::layout::lacks_directory;
 use blockstore::{Bucket, CopyNews, SegmentStore, StoreOptions};
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::lineage::Relation;
@@ -127,6 +128,10 @@ pub fn open(
         hedge_after: None,
         ..options.clone()
     };
+    if lacks_directory(second) {
+        let why = format!("the source bucket {} is missing", second.bucket);
+        return Err(Error::new(why).hint(LOST_DIRECTORY));
+    }
     Ok(Buckets {
         volume: VolumeId(welcome.volume_id),
         own: Bucket::open(storage, prefix, &options)?,
@@ -136,6 +141,9 @@ pub fn open(
         second_recorded: is_recorded(welcome, second),
     })
 }
+
+/// Copiers can then find out what the replica bucket has.
+pub(crate) const LOST_DIRECTORY: &str = "if it is lost for good, create an empty directory there";
 
 /// Whoever is to be served does not wait longer than this for a source region that may be gone.
 const SECOND_WITHIN: Duration = Duration::from_secs(3);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use blockstore::object::Reach;
 use blockstore::object::backend::layout::lacks_directory;
-use blockstore::{Bucket, StoreOptions};
+use blockstore::{Bucket, StoreError, StoreOptions};
 use heliofs_proto::v1::{StorageConfig, Welcome};
 use meta_client::Session;
 use tokio::time::sleep;
@@ -163,6 +163,26 @@ async fn stop_if_left(open: &Open, now: &StorageConfig, prefix: &str) {
             "the volume's objects are in {to} now, which can't be reached from here with this process's settings"
         );
         tracing::warn!(bucket = now.bucket, to, "the volume has left its bucket");
+        open.own.iter().for_each(|reach| reach.leave(&why));
+    }
+}
+
+/// The same for an address of this process's own, which may lead elsewhere by now. A client that
+/// recovers from a crash goes on without an answer, since it cannot wait for the end of an outage.
+pub(crate) async fn stop_if_foreign(open: &Open, now: &StorageConfig, prefix: &str) {
+    let asked = async {
+        let bucket = Bucket::open(now, prefix, &StoreOptions::default())?;
+        bucket.check_marker(&now.uuid).await
+    };
+    let asked = tokio::time::timeout(REACHED_WITHIN, asked);
+    let (asked, ()) = tokio::join!(asked, stop_if_left(open, now, prefix));
+    if let Ok(Err(error @ (StoreError::NotFound { .. } | StoreError::AlreadyExists { .. }))) = asked
+    {
+        let why = format!("{} is not the volume's bucket: {error}", now.bucket);
+        tracing::warn!(
+            why,
+            "nothing is stored at this mount's address of the bucket"
+        );
         open.own.iter().for_each(|reach| reach.leave(&why));
     }
 }

@@ -9,6 +9,7 @@ use meta_client::{Cluster, ClusterOptions, Dial, Region, Session, SessionOptions
 use meta_transport::{Files, Tls};
 
 use super::deployment::{Deployment, content, eventually, shows, store, url};
+use super::read_from::segments;
 use crate::support::mirror::{VOLUME, catch_up, wait_complete};
 use crate::support::token::{keep, token};
 use crate::support::{free_ports, metric};
@@ -275,4 +276,23 @@ fn neither_a_recovery_nor_a_mount_that_needs_the_source_begins_at_the_mirror() {
     file.sync_all().unwrap();
     let other = site.mount(&url(&site.a), &[]);
     assert_eq!(fs::read(other.join("open")).unwrap(), b"acknowledged");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_address_stays_with_its_bucket_in_the_workers_after_a_promotion() {
+    crate::support::always_upload();
+    let site = Deployment::start();
+    site.add_replica_bucket();
+    let mount = site.mount(&site.both(), &["--bucket", &site.file("bucket-a")]);
+    store(&mount, "before", "before").unwrap();
+    let before = segments(&site, "bucket-a");
+    site.promote(&site.b, &[]);
+    store(&mount, "promoted", "promoted").unwrap();
+    mount.crash_worker();
+    store(&mount, "crashed", "crashed").unwrap();
+    let upgrade = ["upgrade", mount.path.to_str().unwrap()];
+    site.b.run(&upgrade).success();
+    store(&mount, "upgraded", "upgraded").unwrap();
+    assert_eq!(segments(&site, "bucket-a"), before);
 }

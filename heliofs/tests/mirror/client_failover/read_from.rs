@@ -28,7 +28,7 @@ fn replicated(names: &[&str]) -> Deployment {
     site
 }
 
-fn segments(site: &Deployment, bucket: &str) -> Vec<PathBuf> {
+pub(super) fn segments(site: &Deployment, bucket: &str) -> Vec<PathBuf> {
     let list = |path: PathBuf| fs::read_dir(path).unwrap().map(|it| it.unwrap().path());
     let found: Vec<_> = list(Path::new(&site.file(bucket)).join(VOLUME))
         .filter(|it| it.file_name().unwrap().len() == 2)

@@ -396,3 +396,39 @@ fn a_crash_without_a_leader_is_recovered_from_once_there_is_one() {
     assert_eq!(fs::read(mount.join("file")).unwrap(), b"data and more");
     mount.unmount();
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_worker_restarts_although_its_log_file_cannot_be_opened() {
+    let cluster = cluster();
+    let log = cluster.directory.join("mount.log");
+    let mount = Mount::of(&cluster, VOLUME, &["--log-file", log.to_str().unwrap()]);
+    let mut file = File::create_new(mount.join("file")).unwrap();
+    file.write_all(b"written").unwrap();
+    fs::remove_file(&log).unwrap();
+    fs::create_dir(&log).unwrap();
+    mount.crash_worker();
+    nix::unistd::close(file).unwrap();
+    let other = cluster.mount(VOLUME);
+    assert_eq!(fs::read(other.join("file")).unwrap(), b"written");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_restarted_worker_stores_nothing_at_an_address_that_leads_to_another_bucket() {
+    let cluster = cluster();
+    let [own, alias, other] = ["bucket", "alias", "other"].map(|it| cluster.directory.join(it));
+    std::os::unix::fs::symlink(own, &alias).unwrap();
+    let flags = ["--bucket", alias.to_str().unwrap(), "-o", "io-timeout=1s"];
+    let mount = Mount::of(&cluster, VOLUME, &flags);
+    fs::create_dir(&other).unwrap();
+    fs::remove_file(&alias).unwrap();
+    std::os::unix::fs::symlink(&other, alias).unwrap();
+    mount.crash_worker();
+    let mut file = File::create_new(mount.join("file")).unwrap();
+    let stored = file
+        .write_all(&noise(300_000, 1))
+        .and_then(|()| file.sync_all());
+    assert!(stored.is_err());
+    assert_eq!(fs::read_dir(other).unwrap().count(), 0);
+}

@@ -124,3 +124,16 @@ fn a_snapshot_of_a_volume_without_a_trash_has_the_directory_of_that_name() {
         .success();
     assert!(mount.join(".snapshots/all/.trash").is_dir());
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_restore_of_the_root_has_an_ordinary_directory_with_the_name_of_the_snapshots() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &["--backup-retention", "1d"]);
+    let (mount, url) = (cluster.mount("vol"), cluster.volume_url("vol"));
+    fs::create_dir(mount.join(".snapshots")).unwrap();
+    cluster.run(&["backup", "mark", &url, "then"]).success();
+    let restore = ["restore", &url, "/", "--at", "then", "--to", "/copy"];
+    cluster.run(&restore).success();
+    assert!(mount.join("copy/.snapshots").is_dir());
+}

@@ -272,3 +272,21 @@ fn a_path_that_is_not_text_has_no_series() {
     ];
     cluster.run(&create).failure(2, "UTF-8");
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn lsof_names_each_snapshot_of_a_shared_file() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (mount, url) = (cluster.mount("vol"), cluster.volume_url("vol"));
+    fs::create_dir(mount.join("home")).unwrap();
+    fs::write(mount.join("home/file"), "same").unwrap();
+    for name in ["first", "second"] {
+        snapshot(&cluster, &mount.join("home"), &["--name", name]);
+    }
+    let _open = File::open(mount.join(".snapshots/first/file")).unwrap();
+    wait_for("the open file", Duration::from_secs(30), || {
+        let listed = cluster.run(&["lsof", &url]).success().out;
+        listed.contains("/.snapshots/first/file").then_some(())
+    });
+}

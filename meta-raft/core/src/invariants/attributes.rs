@@ -31,6 +31,10 @@ pub(super) fn check(records: &Records, found: &mut Found) {
         if inode.is_snapshot() && !inode.is_directory() {
             flags |= inode.attr_flags() & AttrFlag::Shared as u32;
         }
+        // It stays when the trash expires, or when root moves a whole hour out of it.
+        if !inode.is_snapshot() {
+            flags |= inode.attr_flags() & AttrFlag::Trashed as u32;
+        }
         let (mut count, mut bytes) = (0, 0);
         for ((_, name), value) in records
             .xattrs

@@ -46,6 +46,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         };
     }
     trash::protect(txn, parent, &op.name)?;
+    trash::protect_removed(txn, parent)?;
     let is_keeper = op.keeps_segments && txn.has(Feature::PinnedViews);
     let reserved = reserve::draw_inode(txn, op, &dir)?;
     let ino = match op.ino {

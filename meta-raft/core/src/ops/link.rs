@@ -25,6 +25,7 @@ pub(crate) fn link<V: View>(txn: &mut Txn<V>, op: &v1::Link) -> OpResult {
     }
     txn.changeable(&inode)?;
     upload::protect(txn, ino, &inode)?;
+    trash::protect_removed(txn, parent)?;
     let is_first = inode.nlink == 0;
     if is_first {
         if !inode.has(AttrFlag::Linkable) {
@@ -36,7 +37,7 @@ pub(crate) fn link<V: View>(txn: &mut Txn<V>, op: &v1::Link) -> OpResult {
     dir::stays_enclosed(ino, &inode, &dir)?;
     quota::adopt(txn, ino, &mut inode, dir.quota, is_first)?;
     dir::gain_name(txn, &mut inode)?;
-    inode.parent = parent;
+    inode.name_in(parent);
     dir::add_entry(txn, parent, &mut dir, &op.name, ino, inode.kind)?;
     txn.put_inode(parent, &dir)?;
     txn.put_inode(ino, &inode)?;

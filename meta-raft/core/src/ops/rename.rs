@@ -96,12 +96,17 @@ fn replace<V: View>(
     let mut moved = txn.named_inode(source.ino)?;
     txn.changeable(&moved)?;
     upload::protect(txn, source.ino, &moved)?;
+    txn.check_sticky(&parents.old_dir, &moved)?;
+    if !moved.has(v1::AttrFlag::Trashed) {
+        trash::protect_removed(txn, new)?;
+    }
     if moved.is_directory() && new != old {
         refuse_below_itself(txn, (source.ino, &moved), new)?;
     }
     let replaced = match &target {
         Some(target) => {
             let inode = txn.named_inode(target.ino)?;
+            txn.check_sticky(parents.new_dir(), &inode)?;
             match (moved.is_directory(), inode.is_directory()) {
                 (true, false) => return Err(FsError::NotDirectory.into()),
                 (false, true) => return Err(FsError::IsDirectory.into()),
@@ -118,7 +123,7 @@ fn replace<V: View>(
     let into = parents.new_dir().quota;
     charge_like(txn, source.ino, &mut moved, into, new == old)?;
     moved.ctime = txn.time;
-    moved.parent = new;
+    moved.name_in(new);
     let named = (source.ino, source.kind);
     dir::remove_entry(txn, old, &mut parents.old_dir, &op.name, &source)?;
     match &target {
@@ -168,6 +173,8 @@ fn exchange<V: View>(
     let mut second = txn.named_inode(target.ino)?;
     txn.changeable(&first)?;
     txn.changeable(&second)?;
+    txn.check_sticky(&parents.old_dir, &first)?;
+    txn.check_sticky(parents.new_dir(), &second)?;
     upload::protect(txn, source.ino, &first)?;
     upload::protect(txn, target.ino, &second)?;
     if first.is_directory() && new != old {
@@ -181,7 +188,8 @@ fn exchange<V: View>(
     let (old_quota, new_quota) = (parents.old_dir.quota, parents.new_dir().quota);
     charge_like(txn, source.ino, &mut first, new_quota, new == old)?;
     charge_like(txn, target.ino, &mut second, old_quota, new == old)?;
-    (first.parent, second.parent) = (new, old);
+    first.name_in(new);
+    second.name_in(old);
     (first.ctime, second.ctime) = (txn.time, txn.time);
     point(txn, old, &mut parents.old_dir, &op.name, &source, &target)?;
     point(txn, new, parents.new_dir(), &op.new_name, &target, &source)?;

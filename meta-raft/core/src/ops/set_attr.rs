@@ -85,7 +85,12 @@ fn change<V: View>(
         inode.mtime = txn.time;
     }
     if let Some(mode) = op.mode {
-        change_mode(txn, ino, inode, mode & 0o7777)?;
+        let is_foreign = op.as_owner
+            && txn.has(Feature::OwnerChecks)
+            && inode.kind == FileKind::File
+            && op.gid.unwrap_or(inode.gid) != txn.caller.gid;
+        let allowed = if is_foreign { 0o5777 } else { 0o7777 };
+        change_mode(txn, ino, inode, mode & allowed)?;
     }
     if op.uid.is_some() || op.gid.is_some() {
         txn.charges.owned(ino, inode, -1);

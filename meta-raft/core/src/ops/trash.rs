@@ -9,7 +9,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::limits::NAME_BYTES_MAX;
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, AttrFlag};
 
 use super::reserve::{self, Resource};
 use super::{create, dir, upload};
@@ -143,7 +143,38 @@ pub(crate) fn take<V: View>(
     txn.put_inode(hour, &dir)?;
     inode.parent = hour;
     inode.ctime = txn.time;
+    if txn.has(Feature::LastingTrash) {
+        inode.flags |= AttrFlag::Trashed as u32;
+    }
     txn.put_inode(ino, inode)?;
+    Ok(())
+}
+
+/// Rejects a program's new entry in a directory that was removed, as a volume without a trash does.
+/// Nobody would find the entry, and it would expire.
+pub(crate) fn protect_removed<V: View>(txn: &Txn<V>, directory: Ino) -> OpResult<()> {
+    if !txn.caller.is_program || !txn.has(Feature::LastingTrash) || txn.settings()?.trash_days == 0
+    {
+        return Ok(());
+    }
+    let Some(trash) = txn.entry(Ino::ROOT, NAME)? else {
+        return Ok(());
+    };
+    let (mut at, mut is_removed) = (directory, false);
+    for _ in 0..TRASH_DEPTH_MAX {
+        if at == trash.ino && is_removed {
+            return Err(FsError::NotFound.into());
+        }
+        if at == Ino::ROOT {
+            break;
+        }
+        let inode = ancestor(txn, at)?;
+        if inode.nlink == 0 {
+            break;
+        }
+        is_removed |= inode.has(AttrFlag::Trashed);
+        at = inode.parent;
+    }
     Ok(())
 }
 

@@ -24,6 +24,7 @@ pub(crate) fn unlink<V: View>(txn: &mut Txn<V>, op: &v1::Unlink) -> OpResult {
         _ => {}
     }
     txn.changeable(&inode)?;
+    txn.check_sticky(&dir, &inode)?;
     dir::remove_entry(txn, parent, &mut dir, &op.name, &entry)?;
     txn.put_inode(parent, &dir)?;
     let mut reply = v1::Reply::default();

@@ -123,6 +123,12 @@ impl InodeRecord {
         self.quota == SNAPSHOT
     }
 
+    /// Records that it has got a name in `parent`.
+    pub(crate) fn name_in(&mut self, parent: Ino) {
+        self.parent = parent;
+        self.flags &= !(v1::AttrFlag::Trashed as u32);
+    }
+
     /// The link count that programs see.
     pub(crate) fn links(&self) -> u32 {
         if self.has(v1::AttrFlag::Shared) {

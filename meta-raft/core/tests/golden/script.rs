@@ -187,6 +187,7 @@ impl Volume {
                 gid: number(gid)? as u32,
                 pid: 1,
                 snapshot: words.flag("snapshot"),
+                ..v1::Caller::default()
             }),
             op: Some(match line.strip_prefix("batch ") {
                 Some(changes) => self.batch(changes)?,

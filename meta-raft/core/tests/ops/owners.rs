@@ -82,3 +82,28 @@ fn the_trash_begins_in_a_full_volume_and_stays_with_root() {
     assert_eq!(chown(trash.unwrap().ino), Some(FsError::NotPermitted));
     assert_eq!(chown(ino(&other.unwrap())), None);
 }
+
+#[test]
+fn an_owner_sets_setgid_only_for_the_group_that_the_mount_has_checked() {
+    let mut volume = Volume::new();
+    let settings = Some(v1::VolumeSettings {
+        core_level: Feature::OwnerChecks.version(),
+        ..v1::VolumeSettings::default()
+    });
+    let update = Op::SettingsUpdate(v1::SettingsUpdate { settings });
+    volume.run(update).unwrap();
+    let ino = ino(&volume.run(create(ROOT, "file")).unwrap());
+    let mut change = |mode, gid| {
+        let op = v1::SetAttr {
+            ino,
+            mode,
+            gid,
+            as_owner: true,
+            ..Default::default()
+        };
+        volume.run(Op::SetAttr(op)).unwrap().attr.unwrap().mode
+    };
+    assert_eq!(change(Some(0o2755), None), 0o2755);
+    change(None, Some(42));
+    assert_eq!(change(Some(0o2755), None), 0o755);
+}

@@ -506,7 +506,7 @@ impl AdminService {
                 epoch => epoch,
             },
             fence: ask.fence,
-            checks_formers: !ask.forced,
+            checks_formers: !ask.forced || ask.has_source_bucket,
         };
         match self.change(&ask.volume, Op::MirrorPromote(promote)).await? {
             LocalReply::Replayed(position) => {

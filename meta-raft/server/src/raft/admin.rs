@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures::future::join_all;
 use heliofs_proto::ids::{ClusterId, NodeId};
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::admin_client::AdminClient;
@@ -37,6 +38,8 @@ use crate::store::{LogStore, State};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Handing over takes far less, too; whoever asks for it waits for 5 s.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
+/// A member that takes longer counts as down.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A call that adds a node waits this long for it to catch up before it tells how far that is.
 const JOIN_WAIT: Duration = Duration::from_secs(2);
 /// A change of the members waits this long for an earlier one, such as that which forms the cluster.
@@ -412,10 +415,37 @@ impl RaftAdmin {
         self.must_lead()?;
         let ids = BTreeSet::from([id.0]);
         let change = match self.votes(id)? {
-            true => ChangeMembers::RemoveVoters(ids),
+            true => {
+                self.expect_majority_without(id).await?;
+                ChangeMembers::RemoveVoters(ids)
+            }
             false => ChangeMembers::RemoveNodes(ids),
         };
         self.change_members(change, false).await
+    }
+
+    /// A membership counts as soon as it is in the log, so one without a majority cannot be undone.
+    async fn expect_majority_without(&self, removed: NodeId) -> Result<(), AdminError> {
+        let mut voters = self.members();
+        voters.retain(|it| it.id != removed && self.votes(it.id).unwrap_or(false));
+        let answers = join_all(voters.iter().map(|it| self.responds(it))).await;
+        let silent = voters.iter().zip(answers).filter(|(_, responds)| !responds);
+        let silent: Vec<String> = silent.map(|(it, _)| it.address.clone()).collect();
+        if !silent.is_empty() && 2 * silent.len() >= voters.len() {
+            return Err(refused(format!(
+                "the cluster would have no majority without node {removed}, because there is no \
+                 response from {}; start or remove that first",
+                silent.join(", ")
+            )));
+        }
+        Ok(())
+    }
+
+    async fn responds(&self, member: &Peer) -> bool {
+        member.id.0 == self.identity.node || {
+            let status = tokio::time::timeout(RESPONSE_TIMEOUT, self.ask(&member.address)).await;
+            matches!(status, Ok(Ok(it)) if it.node == member.id.0)
+        }
     }
 
     /// Hands the lead to another voter and waits until it has it.
@@ -423,6 +453,14 @@ impl RaftAdmin {
         self.must_lead()?;
         if !self.votes(to)? {
             return Err(refused(format!("node {to} is not a voter")));
+        }
+        if let Some(member) = self.members().iter().find(|it| it.id == to)
+            && !self.responds(member).await
+        {
+            return Err(refused(format!(
+                "no metadata node responded at {}",
+                member.address
+            )));
         }
         let asked = self.raft.trigger().transfer_leader(to.0).await;
         asked.map_err(stopped)?;

@@ -238,6 +238,7 @@ async fn candidates(
         found.retain(|(_, missing)| missing.quarantine.is_empty());
         // After the segments: what is kept for a target that is named meanwhile would look needless.
         let state = ctx.state.copy_state(volume).unwrap_or_default();
+        let copied_from = ctx.state.copied_from(volume)?;
         let (mut needless, mut needed) = (Vec::new(), Vec::new());
         for (segment, missing) in found {
             let is_former = || {
@@ -245,7 +246,9 @@ async fn candidates(
                     .is_former(volume, segment)
                     .map_err(|it| store_error(std::io::Error::other(it)))
             };
-            if is_needless(&state, &missing) && !(missing.look && is_former()?) {
+            let is_retained =
+                copied_from.is_some_and(|it| Some(it) < missing.freed.map(Into::into));
+            if is_needless(&state, &missing) && !is_retained && !(missing.look && is_former()?) {
                 needless.push((segment, missing));
             } else {
                 needed.push((segment, missing));

@@ -21,11 +21,12 @@ impl State {
     }
 
     /// Whether that backup or a held dump may need objects that a load has taken from the deletion
-    /// queue.
+    /// queue, or that were only in the queue of a former source.
     pub(crate) fn needs_unqueued(&self, volume: VolumeId) -> bool {
         self.lock_volume(volume).is_some_and(|known| {
             (known.backup.mirror.as_ref()).is_some_and(|it| it.needs_unqueued())
                 || known.slots.values().any(|it| it.needs_unqueued())
+                || (known.oldest_hold()).is_some_and(|it| it.epoch < known.digest.position.epoch)
         })
     }
 

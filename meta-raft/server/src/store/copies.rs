@@ -2,13 +2,37 @@
 
 use heliofs_proto::ids::{Position, SegmentId, VolumeId};
 use heliofs_proto::v1;
+use meta_core::{Corruption, query};
 use prost::Message;
 
 use super::copy_state::position;
-use super::state::State;
+use super::state::{Known, State};
 use super::{io_error, local};
 
+impl Known {
+    /// The oldest position of a dump that is held in this cluster's slots.
+    pub(super) fn oldest_hold(&self) -> Option<Position> {
+        let holds = self.slots.values().filter(|it| it.is_hold());
+        holds.map(|it| position(it.oldest)).min()
+    }
+
+    /// What is freed after this position is copied all the same, for a hold of this cluster or for
+    /// the `retention` of a promoted volume.
+    pub(super) fn copied_from(&self, retention: &v1::Retention) -> Option<Position> {
+        let own = retention.oldest().filter(|_| self.record.mirror.is_none());
+        let oldest = own.into_iter().chain(self.oldest_hold()).min();
+        oldest.filter(|_| !self.is_on_demand())
+    }
+}
+
 impl State {
+    /// See [`Known::copied_from`].
+    pub(crate) fn copied_from(&self, volume: VolumeId) -> Result<Option<Position>, Corruption> {
+        let retention = query::retention(&self.view(), volume)?;
+        let known = self.lock_volume(volume);
+        Ok(known.and_then(|it| it.copied_from(&retention)))
+    }
+
     /// Whether the volume's objects are copied into this region's bucket from another one.
     pub fn is_dual(&self, volume: VolumeId) -> bool {
         let known = self.lock_volume(volume);
@@ -66,13 +90,20 @@ impl State {
             // Its own mirrors read from there, too.
             return self.slots_horizon(volume).map_or(head, |it| head.min(it));
         };
-        let for_backup = copies.backup_from.map(|from| {
+        let needed_after = |from: Position| {
             // An unreadable index must not release anything.
             let lacking = self.lacking_since(volume).unwrap_or(Some(Position::START));
-            let needed = lacking.map_or(head, before).max(from.into());
-            needed.max(position(copies.overdue))
+            lacking.map_or(head, before).max(from)
+        };
+        let for_backup = (copies.backup_from)
+            .map(|from| needed_after(from.into()).max(position(copies.overdue)));
+        let hold = self.lock_volume(volume).and_then(|it| it.oldest_hold());
+        let for_holds = hold.map(|hold| {
+            // The replica bucket never gets what was freed before its first scan had ended.
+            let is_copied = !copies.on_demand && position(copies.walk_ended) <= hold;
+            if is_copied { needed_after(hold) } else { hold }
         });
-        let held = [copies.target.map(Position::from), for_backup];
+        let held = [copies.target.map(Position::from), for_backup, for_holds];
         held.into_iter().flatten().fold(head, Position::min)
     }
 

@@ -270,6 +270,12 @@ impl LogStore {
         if must_exist && !path.join("CURRENT").exists() {
             return Err(damaged("it is missing"));
         }
+        // RocksDB always leaves one, but would open without it and its entries.
+        if must_exist
+            && (torn::logs(&path).map_err(OpenError::io("list the log's files"))?).is_empty()
+        {
+            return Err(damaged("its file `*.log` is missing"));
+        }
         torn::drop_from_logs(&path)?;
         torn::drop_from_manifest(&path)?;
         let families = [(DEFAULT_COLUMN_FAMILY_NAME, options(!must_exist))];

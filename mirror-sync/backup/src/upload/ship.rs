@@ -125,6 +125,8 @@ pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
             writer.progress.update(|progress| {
                 if progress.uploaded == Some(after.into()) {
                     progress.recovery_point = read_at;
+                    // The clock may have been set back since.
+                    progress.started = progress.started.min(read_at);
                 }
             });
         }

@@ -6,6 +6,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use meta_client::ClientError;
 
+use super::list::Ask;
 use super::{ENTRIES, Error, Objects, name};
 
 /// Directories, each as its parent and its name.
@@ -43,21 +44,33 @@ impl Objects {
         Ok(Some(directories))
     }
 
-    /// Removes the directories of a bucket that has no files. Errors: `BucketNotEmpty`.
-    pub(super) async fn remove_directories(&self, top: Ino) -> Result<(), Error> {
+    /// Removes the directories of a bucket that lists no key. Errors: `BucketNotEmpty`.
+    pub(super) async fn remove_directories(&self, bucket: &str, top: Ino) -> Result<(), Error> {
+        let first = Ask {
+            max: 1,
+            ..Ask::default()
+        };
+        if !self.list(bucket, &first).await?.is_empty() {
+            return Err(Error::BucketNotEmpty);
+        }
         let directories = self.directories_below(top).await?;
-        for (parent, name) in directories.ok_or(Error::BucketNotEmpty)? {
-            let unlink = Op::Unlink(v1::Unlink {
-                parent: parent.0,
-                name,
-                directory: true,
+        self.remove_unused(directories.ok_or(Error::BucketNotEmpty)?)
+            .await
+    }
+
+    /// The cluster keeps a directory that has an entry, a quota or a token.
+    async fn remove_unused(&self, directories: Directories) -> Result<(), Error> {
+        for (parent, name) in directories {
+            let remove = Op::Put(v1::Put {
+                directory: parent.0,
+                path: vec![name],
+                kind: FileKind::Directory as i32,
+                ..super::put::removal()
             });
-            match self.change(unlink).await {
-                Ok(_) | Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => {}
-                Err(ClientError::Verdict(FsError::NotEmpty | FsError::NotDirectory)) => {
-                    return Err(Error::BucketNotEmpty);
-                }
-                Err(error) => return Err(error.into()),
+            match self.change(remove).await.map_err(Error::from) {
+                // Another request has removed it, or has put an object in its place.
+                Ok(_) | Err(Error::NotFound | Error::ParentIsObject) => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(())
@@ -92,19 +105,7 @@ impl Objects {
             return Ok(false);
         };
         directories.push((Ino(parent.ino), name.clone()));
-        for (parent, name) in directories {
-            let remove = Op::Put(v1::Put {
-                directory: parent.0,
-                path: vec![name],
-                kind: FileKind::Directory as i32,
-                ..super::put::removal()
-            });
-            match self.change(remove).await.map_err(Error::from) {
-                // Another request has removed it, or has put an object in its place.
-                Ok(_) | Err(Error::NotFound | Error::ParentIsObject) => {}
-                Err(error) => return Err(error),
-            }
-        }
+        self.remove_unused(directories).await?;
         Ok(true)
     }
 }

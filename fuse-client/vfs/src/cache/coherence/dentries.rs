@@ -6,7 +6,7 @@
 //! local operation may hold while it waits for that other host. The timeout ends such a cycle, and
 //! the directory then counts as contended, so that the cycle does not form again.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -90,14 +90,10 @@ struct Node {
     former_names: Vec<Bytes>,
     directory: Option<Box<Directory>>,
     /// The last attributes that the kernel was told, except for regular files.
-    attr: Option<Box<Told>>,
-}
-
-#[derive(Default)]
-struct Told {
-    last: v1::Attr,
-    /// A call may have been checked against one of these just before the kernel got `last`.
-    former_owners: BTreeSet<u32>,
+    attr: Option<Box<v1::Attr>>,
+    /// Each user and group that the kernel was told since [`Dentries::replace_attr`]. A call may have
+    /// been checked against any of them.
+    owners: Vec<(u32, u32)>,
 }
 
 /// See the module. It has one node for each inode in the kernel's cache.
@@ -386,25 +382,39 @@ impl Dentries {
 
     /// Records attributes that the kernel is about to get.
     pub(super) fn keep_attr(&mut self, attr: &v1::Attr) {
-        if attr.kind() != FileKind::File
-            && let Some(node) = self.0.get_mut(&attr.ino)
-        {
-            if let Some(told) = node.attr.as_mut().filter(|it| it.last.uid != attr.uid) {
-                told.former_owners.insert(told.last.uid);
-            }
-            node.attr.get_or_insert_default().last = *attr;
+        let Some(node) = self.0.get_mut(&attr.ino) else {
+            return;
+        };
+        if !node.owners.contains(&(attr.uid, attr.gid)) {
+            node.owners.reserve_exact(1);
+            node.owners.push((attr.uid, attr.gid));
         }
+        if attr.kind() != FileKind::File {
+            **node.attr.get_or_insert_default() = *attr;
+        }
+    }
+
+    /// Like [`Self::keep_attr`] for the reply to a local change or a refresh. The kernel takes that
+    /// one under the inode lock, so it checks no later call against a former owner.
+    pub(crate) fn replace_attr(&mut self, attr: &v1::Attr) {
+        if let Some(node) = self.0.get_mut(&attr.ino) {
+            node.owners.clear();
+        }
+        self.keep_attr(attr);
     }
 
     /// The last attributes that the kernel was told of an inode that is not a regular file.
     pub(crate) fn attr(&self, ino: u64) -> Option<v1::Attr> {
-        Some(self.0.get(&ino)?.attr.as_ref()?.last)
+        self.0.get(&ino)?.attr.as_deref().copied()
     }
 
-    /// Whether the kernel was never told that `uid` owns such an inode, as far as that is known.
-    pub(super) fn has_never_owned(&self, ino: u64, uid: u32) -> bool {
-        let told = self.0.get(&ino).and_then(|node| node.attr.as_ref());
-        told.is_some_and(|it| it.last.uid != uid && !it.former_owners.contains(&uid))
+    /// The users and groups against which the kernel may have checked a call, if any are known.
+    pub(super) fn owners(&self, ino: u64) -> Vec<(u32, u32)> {
+        self.0.get(&ino).map_or_default(|it| it.owners.clone())
+    }
+
+    pub(super) fn inodes(&self) -> impl Iterator<Item = u64> {
+        self.0.keys().copied()
     }
 
     pub(super) fn given(&mut self, ino: u64) {
@@ -460,19 +470,23 @@ mod tests {
     }
 
     #[test]
-    fn a_former_owner_of_a_directory_is_remembered() {
-        let (mut dentries, _) = with_entry(true);
-        assert!(!dentries.has_never_owned(7, 1000), "nothing is known");
-        for uid in [1000, 0] {
-            dentries.keep_attr(&v1::Attr {
+    fn a_former_owner_is_remembered_until_a_local_change() {
+        for kind in [FileKind::Directory, FileKind::File] {
+            let (mut dentries, _) = with_entry(kind == FileKind::Directory);
+            assert_eq!(dentries.owners(7), []);
+            let owned_by = |uid| v1::Attr {
                 ino: 7,
-                kind: FileKind::Directory.into(),
+                kind: kind.into(),
                 uid,
                 ..Default::default()
-            });
+            };
+            for uid in [1000, 0, 0] {
+                dentries.keep_attr(&owned_by(uid));
+            }
+            assert_eq!(dentries.owners(7), [(1000, 0), (0, 0)]);
+            dentries.replace_attr(&owned_by(5));
+            assert_eq!(dentries.owners(7), [(5, 0)]);
         }
-        let never = [0, 1000, 1001].map(|uid| dentries.has_never_owned(7, uid));
-        assert_eq!(never, [false, false, true]);
     }
 
     #[test]

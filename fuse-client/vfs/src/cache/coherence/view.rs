@@ -64,6 +64,8 @@ pub(crate) struct View {
     pub(crate) access: Option<Access>,
     /// The permissions that are on their way to the kernel under the inode lock.
     access_if_taken: Option<Access>,
+    /// A query has gone on without a refresh, so a call may have been checked against former ones.
+    pub(crate) has_missed_refresh: bool,
     /// Its link count is at least this.
     links: u32,
     is_doubted: bool,
@@ -100,6 +102,7 @@ impl Default for View {
             most: u64::MAX,
             access: None,
             access_if_taken: None,
+            has_missed_refresh: false,
             links: 0,
             is_doubted: true,
             version: Version::default(),

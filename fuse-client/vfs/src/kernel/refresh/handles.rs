@@ -122,6 +122,8 @@ impl Refresher {
         }
         let attr = self.names.get_attr(ino).await?.attr;
         self.cx.coherence.check_pages(ino, attr.data_seq, false);
+        // The lock may guard other files.
+        self.cx.coherence.drop_outdated_attributes();
         self.revalidate(ino).await
     }
 

@@ -42,6 +42,9 @@ impl Refresher {
     /// Call it just before a reply with `attr`. Returns false if the kernel needs a lookup first.
     pub fn screen(&self, attr: &v1::Attr, recipient: Recipient) -> bool {
         let (coherence, ino) = (&self.cx.coherence, attr.ino);
+        if recipient == Recipient::Changer {
+            coherence.dentries.lock().replace_attr(attr);
+        }
         if attr.kind() != FileKind::File
             || recipient == Recipient::Probe
             || coherence.views.may_take(attr)
@@ -117,6 +120,7 @@ impl Refresher {
     async fn refresh_for_query(self: &Arc<Self>, ino: u64) -> bool {
         let refreshed = timeout(QUERY_WAIT, self.clone().refresh(ino)).await;
         if refreshed != Ok(Ok(())) {
+            self.view(ino, |view| view.has_missed_refresh = true);
             tracing::debug!(ino, ?refreshed, "a query goes on without a refresh");
         }
         refreshed == Ok(Ok(()))
@@ -131,6 +135,11 @@ impl Refresher {
         }
         let is_at_end = offset == inode.state().size();
         is_at_end || !asks_not_to_append(thread)
+    }
+
+    /// Whether the kernel's size may be less than `end`.
+    pub fn may_extend(&self, ino: u64, end: u64) -> bool {
+        self.view(ino, |view| view.least() < end)
     }
 
     /// A write through `handle` may raise the kernel's size to `end`.

@@ -260,8 +260,16 @@ impl Job<'_> {
             recipient,
             _workspace,
         } = replayed;
-        let mut retention =
-            retained::merge(replica.retention().map_err(failure)?, newest, &recipient);
+        let recorded = replica.retention().map_err(failure)?;
+        for hold in &recorded.holds {
+            if !newest.holds.iter().any(|it| it.name == hold.name) {
+                self.progress.note(&format!(
+                    "note: the hold `{}` is restored too; release it if you no longer need it",
+                    hold.name
+                ));
+            }
+        }
+        let mut retention = retained::merge(recorded, newest, &recipient);
         retention.recovered_epoch = succession.epoch;
         replica.set_retention(retention).map_err(failure)?;
         (begin.epoch, begin.fence) = (succession.epoch, succession.fence.clone());

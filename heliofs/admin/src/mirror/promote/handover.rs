@@ -241,8 +241,8 @@ pub(super) async fn take_back(
                 volume: source.volume.clone(),
                 at: Some(at.into()),
                 fence: Some(store),
-                forced: false,
                 epoch,
+                ..Default::default()
             };
             source.cluster.promote_mirror(ask).await?;
         }

@@ -51,11 +51,13 @@ impl Kind<'_> {
     }
 
     /// A snapshot or a restore of the root holds neither the snapshots nor the trash.
-    /// In a volume without a trash, that is an ordinary name.
-    pub(super) fn leaves_out(&self, parent: u64, name: &[u8], has_trash: bool) -> bool {
+    /// In a volume without those, their names are ordinary.
+    pub(super) fn leaves_out(&self, parent: u64, entry: &v1::DirEntry, has_trash: bool) -> bool {
+        let is_snapshot = |attr: v1::Attr| attr.flags & v1::AttrFlag::Snapshot as u32 != 0;
         !matches!(self, Self::Clone)
             && parent == Ino::ROOT.0
-            && (name == layout::DIRECTORY.as_bytes() || has_trash && name == meta_core::trash::NAME)
+            && (entry.name == layout::DIRECTORY && entry.attr.is_none_or(is_snapshot)
+                || has_trash && entry.name == meta_core::trash::NAME)
     }
 }
 

@@ -30,6 +30,7 @@ impl Target<'_> {
             gid: 0,
             pid: std::process::id(),
             snapshot: matches!(self.kind, Kind::Snapshot { .. }),
+            ..v1::Caller::default()
         }
     }
 

@@ -219,10 +219,7 @@ impl<'a> TreeCopy<'a> {
         let has_trash = self.source.session.settings().trash_days > 0;
         let is_left_out = |it: &v1::DirEntry| {
             is_live && it.ino == hidden
-                || self
-                    .target
-                    .kind
-                    .leaves_out(pair.source.ino, &it.name, has_trash)
+                || self.target.kind.leaves_out(pair.source.ino, it, has_trash)
         };
         let is_plain = |it: &v1::DirEntry| match it.kind() {
             FileKind::Directory => self.with_directories,

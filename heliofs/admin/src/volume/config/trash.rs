@@ -1,18 +1,35 @@
-//! Empties a trash that has just been turned off.
+//! Checks a trash that is turned on, and empties one that has just been turned off.
 //!
-//! Nothing does this later. Without a trash, `/.trash` is an ordinary name, and may be somebody's
+//! Nothing empties it later. Without a trash, `/.trash` is an ordinary name, and may be somebody's
 //! copy of another file system's.
 
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
-use heliofs_sdk::Result;
 use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
 use meta_client::{ClientError, Session};
 
 use crate::progress::Progress;
 
 /// Entries of the trash in one response.
 const ENTRIES: u32 = 1024;
+
+/// Fails if `/.trash` is a user's, because the cluster would then keep nothing.
+pub(super) async fn expect_usable(target: &Target) -> Result<()> {
+    let session = target.session(true).await?;
+    let found = session.try_lookup(Ino::ROOT, meta_core::trash::NAME.into());
+    let found = found.await;
+    session.detach().await;
+    match found?.0 {
+        Some(attr) if attr.kind() != FileKind::Directory || attr.uid != 0 => Err(Error::new(
+            "/.trash is not a directory of root, so the trash would keep nothing",
+        )
+        .hint(
+            "rename it while the trash is off, or run `chown root` on it if it is the former trash",
+        )),
+        _ => Ok(()),
+    }
+}
 
 /// Removes the hours of the trash. Whatever else is in `/.trash` stays.
 pub(super) async fn empty(target: &Target, progress: &dyn Progress) -> Result<()> {

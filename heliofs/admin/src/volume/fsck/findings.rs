@@ -125,7 +125,7 @@ impl Findings {
             .damages
             .iter()
             .flat_map(|it| inos_of(it.id).into_iter().take(FILES_SHOWN));
-        let paths = super::names::paths(session, shown.collect()).await?;
+        let paths = crate::volume::shared::names::paths(session, shown.collect()).await?;
         let mut damages = Vec::new();
         for damage in self.damages {
             let (inos, mut files) = (inos_of(damage.id), Vec::new());

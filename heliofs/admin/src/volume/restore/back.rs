@@ -5,9 +5,11 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
+use heliofs_proto::names::TRASH;
 use heliofs_proto::v1::{self, FileKind, FsError, Link, RemoveTree, Rename, command::Op};
 use heliofs_sdk::{Error, Result};
 use meta_client::{ClientError, Session};
+use meta_core::trash::NAMES;
 
 use super::choice::{Choice, belongs_to};
 use super::trash::{Removal, text};
@@ -91,7 +93,8 @@ pub(super) async fn plan(
     paths: &[Option<String>],
     choice: &Choice,
 ) -> Result<Plan> {
-    let chosen = choice.choose(removals, paths);
+    let mut chosen = choice.choose(removals, paths);
+    let earlier = choice.take_earlier(&mut chosen, removals, paths);
     let directories = removals.iter().enumerate();
     let directories = directories.filter(|(_, it)| it.is_directory());
     let last = removals.iter().enumerate();
@@ -106,6 +109,11 @@ pub(super) async fn plan(
         plan: Plan::default(),
     };
     let is_named = |at: usize| choice.names(&removals[at], paths[at].as_ref());
+    let why = "it was removed before its tree; repeat the command to restore it too";
+    let stays = earlier
+        .into_iter()
+        .map(|at| (at, Stays::Rightly(why.to_owned())));
+    planner.plan.stays.extend(stays);
     planner.directories().await?;
     planner.files(is_named).await?;
     Ok(planner.finish())
@@ -125,7 +133,7 @@ impl Planner<'_> {
                     at = self.removals[*removed].parent;
                 }
                 Some(_) => break Err(Stays::by(FsError::Stale)),
-                None => break Ok(at),
+                None => break Box::pin(self.outside_trash(at)).await?,
             }
         };
         for removed in above.into_iter().rev() {
@@ -135,6 +143,21 @@ impl Planner<'_> {
             };
             self.homes.insert(self.removals[removed].ino, home.clone());
         }
+        Ok(home)
+    }
+
+    /// `ino` was not removed by itself, but it may be in a tree that was.
+    async fn outside_trash(&mut self, ino: u64) -> Result<Result<u64, Stays>> {
+        let path = self.session.path_of(Ino(ino)).await?.unwrap_or_default();
+        let is_around =
+            |tree: &&Removal| tree.is_full && path.starts_with(&format!("/{TRASH}/{}/", tree.id()));
+        let is_in_trash = path.starts_with(&format!("/{TRASH}/"));
+        let tree = is_in_trash.then(|| self.removals.iter().find(is_around));
+        let home = match tree.flatten().map(|tree| tree.ino) {
+            Some(tree) => self.home(tree).await?.map(|_| ino),
+            None => Ok(ino),
+        };
+        self.homes.insert(ino, home.clone());
         Ok(home)
     }
 
@@ -218,7 +241,7 @@ impl Planner<'_> {
             let removal = &removals[at];
             let stays = match is_named(at) {
                 true => None,
-                false => finished(session, removal, at, parent, last).await?,
+                false => finished(session, removals, at, parent, last).await?,
             };
             let there = there(session, parent, &removal.name).await?;
             Ok::<_, Error>((at, parent, stays, there))
@@ -286,15 +309,16 @@ async fn there(session: &Session, parent: u64, name: &Bytes) -> Result<Option<u6
 /// Whether a removal is of what was kept beside a file that lived on: it was done with.
 async fn finished(
     session: &Session,
-    removal: &Removal,
+    removals: &[Removal],
     at: usize,
     parent: u64,
     last: &HashMap<(u64, &Bytes), usize>,
 ) -> Result<Option<Stays>> {
+    let removal = &removals[at];
     for file in belongs_to(&removal.name) {
         let file = removal.name.slice_ref(file);
         let lived_on = match last.get(&(removal.parent, &file)) {
-            Some(later) if *later > at => true,
+            Some(later) if *later > at && !may_need_log(&removals[*later], removal) => true,
             _ => there(session, parent, &file).await?.is_some(),
         };
         if lived_on {
@@ -303,6 +327,13 @@ async fn finished(
         }
     }
     Ok(None)
+}
+
+/// Whether `log` is a write-ahead log that may have transactions which `database` lacks, as when
+/// `rsync --delete` has removed the log first. Replaying one that was finished changes nothing.
+fn may_need_log(database: &Removal, log: &Removal) -> bool {
+    let times = database.written.zip(log.time);
+    log.name.ends_with(b"-wal") && times.is_some_and(|(written, removed)| written <= removed)
 }
 
 /// Takes the steps of a plan. Those that fail are among what stays then.
@@ -318,6 +349,9 @@ pub(super) async fn carry_out(
         let removal = &removals[step.at];
         let stays = match step.entry {
             Some(entry) => {
+                if entry != step.at {
+                    keep_name(session, &removals[entry]).await?;
+                }
                 move_back(
                     session,
                     &cloner,
@@ -336,6 +370,25 @@ pub(super) async fn carry_out(
         bar.advance(1);
     }
     Ok(restored)
+}
+
+/// Notes the name of an entry that is about to leave the trash under another name of its file.
+async fn keep_name(session: &Session, entry: &Removal) -> Result<()> {
+    let prefix = format!("{}-{}-", entry.parent, entry.ino);
+    let note = Op::Create(v1::Create {
+        parent: entry.hour_ino,
+        name: [NAMES, b"of-", entry.number.to_string().as_bytes()]
+            .concat()
+            .into(),
+        kind: FileKind::Symlink.into(),
+        mode: 0o777,
+        symlink_target: [prefix.as_bytes(), &entry.name].concat().into(),
+        ..v1::Create::default()
+    });
+    match session.mutate(root(), note).await {
+        Ok(_) | Err(ClientError::Verdict(FsError::Exists)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// `None`: done.

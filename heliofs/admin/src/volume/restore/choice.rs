@@ -1,6 +1,7 @@
 //! What of the trash a user means.
 
 use std::collections::HashMap;
+use std::path::Path;
 
 use heliofs_sdk::internal::VolumePath;
 use heliofs_sdk::{Error, Result};
@@ -85,7 +86,11 @@ impl Choice {
                 chosen.push(at);
             } else if self.covers(removal, path.as_ref()) {
                 match path {
-                    Some(path) if !self.paths.is_empty() => {
+                    // Paths that are not UTF-8 may differ although they look the same.
+                    Some(path)
+                        if !self.paths.is_empty()
+                            && !path.contains(char::REPLACEMENT_CHARACTER) =>
+                    {
                         last.insert(path, at);
                     }
                     _ => chosen.push(at),
@@ -95,6 +100,30 @@ impl Choice {
         chosen.extend(last.into_values());
         chosen.sort_unstable();
         chosen
+    }
+
+    /// Takes out of `chosen` what a tree had already lost when it was removed whole, unless that is
+    /// named. The tree then comes back as it was.
+    pub(super) fn take_earlier(
+        &self,
+        chosen: &mut Vec<usize>,
+        removals: &[Removal],
+        paths: &[Option<String>],
+    ) -> Vec<usize> {
+        if self.paths.is_empty() {
+            return Vec::new();
+        }
+        let whole = chosen.iter().filter(|at| removals[**at].is_full);
+        let trees: HashMap<&Path, usize> = whole
+            .filter_map(|at| Some((Path::new(paths[*at].as_ref()?), *at)))
+            .collect();
+        let is_earlier = |at: &mut usize| {
+            let path = paths[*at].as_ref();
+            let mut above = path.iter().flat_map(|it| Path::new(it).ancestors());
+            above.any(|it| trees.get(it).is_some_and(|tree| tree > at))
+                && !self.names(&removals[*at], path)
+        };
+        chosen.extract_if(.., is_earlier).collect()
     }
 
     /// The named paths and removals that match nothing in the trash.

@@ -35,6 +35,8 @@ pub(super) struct Removal {
     pub(super) kind: FileKind,
     /// Nanoseconds since 1970, if a mount doesn't hold it back.
     pub(super) time: Option<i64>,
+    /// When the file was created or last written, if that is known.
+    pub(super) written: Option<i64>,
     /// A directory that was removed with all that was in it.
     pub(super) is_full: bool,
     /// The file had other names, and only this one was removed: nothing of it lies here.
@@ -171,6 +173,7 @@ fn kept(hour: &v1::DirEntry, entry: &v1::DirEntry) -> Option<Removal> {
         ino,
         kind: entry.kind(),
         time: attr.map(|attr| attr.ctime),
+        written: attr.map(|attr| attr.mtime.max(attr.btime)),
         is_full: entry.kind() == FileKind::Directory && attr.is_none_or(|attr| attr.size > 0),
         is_link: false,
     })
@@ -214,6 +217,7 @@ fn complete(removals: &mut Vec<Removal>, hour: &v1::DirEntry, notes: &[(v1::DirE
                 ino,
                 kind: FileKind::File,
                 time: noted.attr.as_ref().map(|attr| attr.btime),
+                written: None,
                 is_full: false,
                 is_link: true,
             });
@@ -280,6 +284,7 @@ pub(super) mod tests {
             ino,
             kind: FileKind::File,
             time: None,
+            written: None,
             is_full: false,
             is_link: false,
         }

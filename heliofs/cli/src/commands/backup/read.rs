@@ -164,10 +164,12 @@ pub(super) async fn history(mut options: HistoryOptions, json: bool) -> Outcome 
     let is_there = events
         .last()
         .is_some_and(|it| matches!(it.change, Change::Created | Change::Replaced));
-    let to = match is_there {
+    // Nothing can be restored into the snapshots.
+    let beside = typed.replacen(&format!("/{}/", heliofs_proto::names::SNAPSHOTS), "/", 1);
+    let to = match is_there || beside != typed {
         true => format!(
             " --to {}",
-            quoted(&format!("{}.restored", typed.trim_end_matches('/')))
+            quoted(&format!("{}.restored", beside.trim_end_matches('/')))
         ),
         false => String::new(),
     };

@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use clap::{Args, Parser};
+use heliofs_sdk::internal::mount_options::{self, Item};
 use meta_client::url::parse_list;
 
 use super::Report;
@@ -32,6 +33,11 @@ const OWN_ORDER: [&str; 3] = [
     "x-systemd.requires",
     "x-systemd.after",
 ];
+
+const TIMEOUT: &str = "x-systemd.mount-timeout";
+
+/// The longest wait for the cluster that fits into systemd's default timeout of 90 seconds.
+const WAIT_SECONDS_MAX: u64 = 60;
 
 /// Which volume where.
 #[derive(Args)]
@@ -73,12 +79,11 @@ impl Entry {
                 url.require_volume()?;
             }
         }
-        let options = self.options.iter().flat_map(|it| it.split(','));
-        let mut caches = options.filter_map(|it| it.strip_prefix("cache-dir="));
-        if let Some(relative) = caches.find(|it| !it.starts_with('/')) {
-            // The next mount would not find the staged data.
+        let items = self.options.iter().flat_map(|it| mount_options::split(it));
+        if let Some(relative) = items.flat_map(Item::paths).find(|it| it.is_relative()) {
+            let relative = relative.display();
             let why = format!("`{relative}` depends on the directory in which the mount starts");
-            return Err(Failure::usage(why).hint("give cache-dir an absolute path"));
+            return Err(Failure::usage(why).hint("use an absolute path"));
         }
         self.parse()?.check_caches(self.directory.as_ref())
     }
@@ -102,6 +107,13 @@ impl Entry {
         }
     }
 
+    /// The option that keeps systemd from ending a mount that still waits for its cluster.
+    fn timeout(&self) -> Option<String> {
+        let wait = self.parse().ok()?.settings().wait_for_cluster.as_secs();
+        let is_given = self.options.iter().any(|it| it.contains(TIMEOUT));
+        (wait > WAIT_SECONDS_MAX && !is_given).then(|| format!("{TIMEOUT}={}s", wait + 60))
+    }
+
     fn line(&self) -> String {
         let given = self.options.iter().map(String::as_str);
         let given = given.filter(|it| !it.is_empty());
@@ -114,9 +126,11 @@ impl Entry {
         } else {
             &AT_BOOT
         };
+        let timeout = self.timeout();
         let options: Vec<&str> = at_boot
             .iter()
             .copied()
+            .chain(timeout.as_deref())
             .chain(given.filter(|it| !at_boot.contains(it)))
             .collect();
         let fields = [

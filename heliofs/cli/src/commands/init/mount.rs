@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use clap::Args;
 use heliofs_sdk::internal::whole_file::PRIVATE;
@@ -115,7 +116,14 @@ pub(super) fn run(options: &Options, report: &mut Report) -> Outcome {
         report.next.extend(remount);
         return Ok(());
     }
-    systemd::run("mount", ["--target", directory])?;
+    // The entry must work at boot, which has none of these variables.
+    let mut mount = Command::new("mount");
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"HELIOFS_") {
+            mount.env_remove(name);
+        }
+    }
+    systemd::output_of(mount.args(["--target", directory]))?;
     report
         .done
         .push(format!("{} is mounted at {directory}", entry.url));

@@ -157,15 +157,26 @@ impl Place {
     }
 
     /// The program, as units there call it. One that lies elsewhere is copied: units see no home directories.
+    /// `--force` replaces the copy of another build, which may not know the options that are written.
     pub(super) fn program(&self, report: &mut Report) -> Outcome<&'static str> {
-        if let Some(there) = PROGRAMS.into_iter().find(|path| self.at(path).exists()) {
-            return Ok(there);
+        let [packaged, place] = PROGRAMS;
+        if self.at(packaged).exists() {
+            return Ok(packaged);
         }
-        let place = PROGRAMS[1];
         let file = self.at(place);
-        self.make_folder_of(&file)?;
         let doing = || format!("copy this program to {}", file.display());
         let own = std::env::current_exe().while_(doing())?;
+        if file.exists() {
+            if have_same_content(&own, &file).while_(doing())? {
+                return Ok(place);
+            }
+            if !self.force {
+                let (own, file) = (own.display(), file.display());
+                report.next.push(format!("install {own} {file}"));
+                return Ok(place);
+            }
+        }
+        self.make_folder_of(&file)?;
         let part = file.with_extension(format!("{}.new", std::process::id()));
         let copied = fs::copy(own, &part)
             .and_then(|_| fs::set_permissions(&part, fs::Permissions::from_mode(0o755)))
@@ -185,7 +196,7 @@ impl Place {
     pub(super) fn link_helpers(&self, report: &mut Report) -> Outcome {
         let missing = |name: &&str| self.at("/sbin").join(name).symlink_metadata().is_err();
         let missing: Vec<&str> = HELPERS.into_iter().filter(missing).collect();
-        if missing.is_empty() {
+        if missing.is_empty() && !self.at(PROGRAMS[1]).exists() {
             return Ok(());
         }
         let program = self.program(report)?;
@@ -254,4 +265,11 @@ pub(super) fn read_lines(wanted: &str) -> Outcome<Vec<String>> {
     let text = text::read_from(io::stdin(), text::FILE_BYTES_MAX).while_("read standard input")?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     Ok(lines.map(str::to_owned).collect())
+}
+
+fn have_same_content(one: &Path, other: &Path) -> std::io::Result<bool> {
+    Ok(
+        fs::metadata(one)?.len() == fs::metadata(other)?.len()
+            && fs::read(one)? == fs::read(other)?,
+    )
 }

@@ -204,16 +204,23 @@ impl Starting {
         options.inherit_mode(&self.start.identity)?;
         options.take_options(&self.start.options)?;
         options.use_saved(self.start.identity.is_empty())?;
-        log::start(Role::Service, cli.verbose, options.log_file().as_deref())?;
+        match log::start(Role::Service, cli.verbose, options.log_file().as_deref()) {
+            // Its disk may have failed, and the mount has data to save.
+            Err(failure) if self.start.is_after_crash => {
+                log::start(Role::Service, cli.verbose, None)?;
+                tracing::error!(%failure, "continuing without the log file");
+            }
+            started => started?,
+        }
         Ok((options, cli.json))
     }
 
-    fn note(&self, options: &Options, mount_point: PathBuf) -> Outcome<MountNote> {
-        Ok(MountNote {
+    fn note(&self, options: &Options, mount_point: PathBuf) -> MountNote {
+        MountNote {
             pid: self.start.keeper_pid,
             worker_pid: Some(std::process::id()),
-            ..options.note(mount_point)?
-        })
+            ..options.note(mount_point)
+        }
     }
 
     async fn mount(&mut self, options: &Options) -> Outcome<Serving> {
@@ -221,7 +228,8 @@ impl Starting {
         let mut note = self.note(
             options,
             check_mount_point(options.mount_point(), options.from_fstab)?,
-        )?;
+        );
+        options.check_caches(&note.mount_point)?;
         log::name_volume(&targets[0].volume);
         let regions = locate(options, targets, &mut note, &mut self.stop).await?;
         let worker = Worker {
@@ -270,9 +278,12 @@ impl Starting {
         let mut identity = Identity::read(&self.start.identity)?;
         let note = MountNote {
             url: identity.url.clone(),
-            ..self.note(options, path(&identity.mount_point))?
+            ..self.note(options, path(&identity.mount_point))
         };
-        let typed = typed_targets(options, &identity, &note)?;
+        let typed = match typed_targets(options, &identity, &note) {
+            Err(_) if self.start.is_after_crash => Vec::new(),
+            typed => typed?,
+        };
         // The file may have a token that the mount has rejected, or one with fewer rights.
         let mut prepared = None;
         if self.start.is_after_crash && !identity.has_tokens_of(&typed) {
@@ -382,6 +393,7 @@ impl Starting {
             pid: self.start.keeper_pid,
             key: identity.key(),
             checks_buckets: !self.start.is_after_crash,
+            buckets: identity.bucket_decisions(),
         };
         let mut attached = options.serving.attach(regions, note, worker).await?;
         let epoch = epoch(&attached.session).await;
@@ -396,6 +408,15 @@ impl Starting {
             return Err(Failure::new(format!(
                 "the volume has reached epoch {known}, but the cluster that responds is in epoch {epoch}"
             )));
+        }
+        let asks_to_follow = (self.start.options.iter())
+            .any(|list| list.split(',').any(|it| it == "follow-promotion"));
+        let would_write = welcome.mirror && !attached.options.read_only;
+        if identity.read_only && would_write && asks_to_follow && !self.start.is_after_crash {
+            return Err(
+                Failure::new("follow-promotion cannot make a read-only mount writable")
+                    .hint("unmount and mount again"),
+            );
         }
         attached.options.read_only = identity.read_only;
         attached.coherence.set_root(identity.root);
@@ -456,6 +477,7 @@ impl Starting {
             .map(|it| it.to_string())
             .unwrap_or_default();
         identity.set_key(attached.unlocked_key());
+        identity.set_bucket_decisions(attached.bucket_decisions());
         identity.update(&attached.session);
         let ready = Ready {
             identity: identity.encode_to_vec().into(),

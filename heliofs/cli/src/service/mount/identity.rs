@@ -4,6 +4,7 @@
 
 use fuse_client::mount::handoff::Snapshot;
 use heliofs_proto::v1;
+use heliofs_sdk::internal::Decisions;
 use heliofs_sdk::internal::UnlockedKey;
 use meta_client::{Cluster, ClusterOptions, Region, Session, SessionState, Token};
 use prost::Message;
@@ -71,6 +72,11 @@ pub(crate) struct Identity {
     /// The address of the metrics server, or nothing.
     #[prost(string, tag = "19")]
     pub(crate) metrics: String,
+    /// The two parts of [`Decisions`].
+    #[prost(string, repeated, tag = "20")]
+    tied_buckets: Vec<String>,
+    #[prost(string, repeated, tag = "21")]
+    following_buckets: Vec<String>,
 }
 
 /// A cluster as the worker knows it by now. Its nodes may have moved, or a promotion may have led to it.
@@ -143,6 +149,17 @@ impl Identity {
             self.key_identity = key.identity.to_string();
             self.wrapped_key = Some(key.wrapped);
         }
+    }
+
+    pub(crate) fn bucket_decisions(&self) -> Decisions {
+        Decisions {
+            tied: self.tied_buckets.clone(),
+            following: self.following_buckets.clone(),
+        }
+    }
+
+    pub(crate) fn set_bucket_decisions(&mut self, decisions: Decisions) {
+        (self.tied_buckets, self.following_buckets) = (decisions.tied, decisions.following);
     }
 
     /// Takes in what changes while a mount runs.

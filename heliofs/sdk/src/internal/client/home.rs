@@ -94,6 +94,7 @@ impl Opened {
         if let (Some(lost), None) = (&welcome.second, second) {
             tracing::warn!(
                 bucket = lost.bucket,
+                hint = copying::LOST_DIRECTORY,
                 "the former source's bucket directory is missing; data that was not copied from it is unreadable until it is back"
             );
         }
@@ -146,7 +147,7 @@ impl Opened {
     }
 
     /// All that is open of the buckets.
-    fn reaches(&self) -> Open {
+    pub(super) fn reaches(&self) -> Open {
         let copies = self
             .copies
             .iter()
@@ -169,7 +170,7 @@ impl Opened {
 pub(super) struct Home {
     config: Config,
     key: KeySource,
-    access: BucketAccess,
+    pub(super) access: BucketAccess,
     location: Arc<Location>,
     pub(super) unlocked: Unlocked,
     /// Whether readiness includes the bucket. Mounts are too many to poll it.
@@ -258,7 +259,7 @@ impl Home {
             cache_free: directories.map(|all| CacheFree::new(all, &registry, &volume)),
             mirror: Mirror::of(&config, &location.regions)?,
             group: config.group(&location, &registry, &stop)?,
-            access: setup.buckets.for_one_volume(),
+            access: setup.buckets,
             key: setup.key,
             config,
             stop,

@@ -78,7 +78,7 @@ impl AdminService {
     /// `known` is what all nodes have reported, or 0. A node that does not respond must still
     /// support the volumes that it has.
     pub(super) fn version_for_new_volume(&self, known: u32) -> Result<u32, Status> {
-        if known > 0 || !self.ctx.core_levels.raises() {
+        if known > 0 {
             return Ok(known);
         }
         let volumes = self.ctx.state.volumes().into_iter();

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use heliofs_proto::feature::Feature;
 use heliofs_proto::ids::{Position, SegmentId, UnixNanos, VolumeId};
 use heliofs_proto::v1;
 use meta_core::keys::{self, Tag};
 use meta_core::records::{Record, SegmentRecord};
-use meta_core::{Change, Corruption, View};
+use meta_core::{Change, Corruption, View, query};
 use prost::Message;
 
 use super::{Answer, ApplyError, Group, demand, invalid};
@@ -163,7 +164,8 @@ impl Group<'_, '_> {
         let known = self.memory.volumes.get(&volume);
         let target = known.and_then(|known| known.copies.target);
         let is_needed = target.is_some_and(|target| since <= target.into())
-            || known.is_some_and(|known| is_backed_up(&known.copies, at));
+            || known.is_some_and(|known| is_backed_up(&known.copies, at))
+            || self.is_retained(volume, at)?;
         if old.quarantine.is_empty() {
             // A copier must look for a former segment, whose object may be the only one of its data.
             if is_needed || old.look && former.is_some() {
@@ -179,6 +181,17 @@ impl Group<'_, '_> {
         self.set_missing(volume, segment, Some(&old), None);
         // Something may lie there.
         Ok(!old.replace && !old.look)
+    }
+
+    /// Whether a hold, or the backup of a promoted volume, needs what is freed at this position.
+    fn is_retained(&self, volume: VolumeId, freed: Position) -> Result<bool, ApplyError> {
+        let Some(known) = self.memory.volumes.get(&volume) else {
+            return Ok(false);
+        };
+        let retention = query::retention(&self.overlay, volume)?;
+        let oldest = known.copied_from(&retention);
+        Ok(oldest.is_some_and(|it| it < freed)
+            && self.has_level(volume, Feature::MirrorHolds.version())?)
     }
 
     /// Something that positions from `from` on and before `to` refer to will never be copied.

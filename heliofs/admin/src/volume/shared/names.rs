@@ -1,27 +1,39 @@
-//! Finds the paths of damaged files.
+//! Finds the paths of inodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::names::SNAPSHOTS;
 use heliofs_proto::v1::{AttrFlag, FileKind, FsError};
-use heliofs_sdk::Result;
+use heliofs_sdk::{Error, Result};
 use meta_client::{ClientError, Session};
 
 /// Entries of a directory in one response.
 const ENTRIES: u32 = 1024;
 
+/// Inodes whose paths are asked for at once.
+const ASKED: usize = 32;
+
 /// One path for each of these inodes that has a name, and all paths for those in snapshots.
-pub(super) async fn paths(
+pub(crate) async fn paths(
     session: &Session,
     inos: BTreeSet<u64>,
 ) -> Result<BTreeMap<u64, Vec<String>>> {
     let (mut paths, mut of_snapshots) = (BTreeMap::new(), BTreeSet::new());
-    for ino in inos {
-        let attr = unless_removed(session.get_attr(Ino(ino)).await)?;
-        if attr.is_some_and(|(it, _)| it.flags & AttrFlag::Snapshot as u32 != 0) {
+    let asked = futures::stream::iter(inos).map(|ino| async move {
+        // Unlike a question about the attributes, this one recalls no delegation.
+        let path = session.path_of(Ino(ino)).await?;
+        let may_be_shared = path.as_deref().is_none_or(is_in_snapshots)
+            && unless_removed(session.get_attr(Ino(ino)).await)?
+                .is_some_and(|(it, _)| it.flags & AttrFlag::Snapshot as u32 != 0);
+        Ok::<_, Error>((ino, path, may_be_shared))
+    });
+    let asked: Vec<_> = asked.buffer_unordered(ASKED).try_collect().await?;
+    for (ino, path, may_be_shared) in asked {
+        if may_be_shared {
             of_snapshots.insert(ino);
-        } else if let Some(path) = session.path_of(Ino(ino)).await? {
+        } else if let Some(path) = path {
             paths.insert(ino, vec![path]);
         }
     }
@@ -29,6 +41,10 @@ pub(super) async fn paths(
         paths.extend(search_snapshots(session, &of_snapshots).await?);
     }
     Ok(paths)
+}
+
+fn is_in_snapshots(path: &str) -> bool {
+    path.split('/').nth(1) == Some(SNAPSHOTS)
 }
 
 /// A file that snapshots share knows only one of its directories, so this reads all of them.

@@ -1,0 +1,45 @@
+//! Recognizes the truncation that the kernel sends after a failed O_DIRECT write.
+//!
+//! If that write would have extended the file, the kernel cuts the file back to the size that it has
+//! cached, and with it whatever other hosts have added. The request is the same as for `ftruncate`.
+//! Source: fuse_direct_IO.
+
+use crate::process::current_call;
+
+/// The calls that write, other than those of io_uring, which can also truncate.
+const WRITES: [libc::c_long; 9] = [
+    libc::SYS_write,
+    libc::SYS_writev,
+    libc::SYS_pwrite64,
+    libc::SYS_pwritev,
+    libc::SYS_pwritev2,
+    libc::SYS_io_submit,
+    libc::SYS_sendfile,
+    libc::SYS_splice,
+    libc::SYS_copy_file_range,
+];
+
+/// How a handle has used O_DIRECT.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum DirectWrites {
+    #[default]
+    Never,
+    Possible,
+    /// The last one has failed, and no truncation has followed yet.
+    Failed,
+}
+
+impl DirectWrites {
+    /// Whether no program has asked for the truncation that `thread` waits for.
+    pub(crate) fn explains_truncation(self, thread: u32) -> bool {
+        if self == Self::Never {
+            return false;
+        }
+        // After EFAULT the mount has seen no write, so only /proc can tell.
+        match current_call(thread) {
+            Some(libc::SYS_ftruncate) => false,
+            Some(call) if WRITES.contains(&call) => true,
+            _ => self == Self::Failed,
+        }
+    }
+}
