@@ -5,6 +5,7 @@ import json
 import multiprocessing
 import os
 import random
+import signal
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -99,18 +100,24 @@ def test_a_worker_ends_its_session(fs, cluster, method):
     assert "(library)" in heliofs("status", url, "--json")
 
 
-def test_the_killed_workers_of_a_pool_leave_the_volume_healthy(fs, cluster):
-    url = "helio://" + cluster.format("pool")
-    with multiprocessing.get_context("spawn").Pool(2) as pool:
-        pool.map(fs.touch, [f"{url}/{number}" for number in range(8)])
+def touch_and_die(fs, path):
+    fs.touch(path)
+    signal.raise_signal(signal.SIGTERM)
+
+
+def test_killed_workers_leave_the_volume_healthy(fs, cluster):
+    url = "helio://" + cluster.format("killed")
+    # A pool kills its workers in this way too, unless they are quicker to exit.
+    for number in range(2):
+        worker = start("spawn", touch_and_die, fs, f"{url}/{number}")
+        worker.join(PATIENCE)
+        assert worker.exitcode == -signal.SIGTERM
 
     def has_been_silent():
         status = json.loads(heliofs("status", url, "--json"))
-        # A hello that a busy leader receives twice leaves a session that belongs to no worker.
-        workers = [it for it in status["mounts"] if it["mount_point"] == "(library)"]
-        problems = json.dumps(status["problems"])
-        assert workers and "(library) is silent" not in problems, problems
-        return all(it["silent_ms"] > 11_000 for it in workers)
+        assert [it["mount_point"] for it in status["mounts"]] == ["(library)"] * 2
+        assert "is silent" not in json.dumps(status["problems"])
+        return all(it["silent_ms"] > 11_000 for it in status["mounts"])
 
     wait_until(has_been_silent)
 

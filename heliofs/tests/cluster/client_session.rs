@@ -682,3 +682,24 @@ async fn another_sessions_change_is_heard_of_and_the_lease_lives() {
     writer.detach().await;
     nodes.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_knows_two_addresses_of_the_leader_begins_one_session() {
+    let nodes = Nodes::start().await;
+    let leader = &nodes.relays[nodes.leader().await].address;
+    // The second attempt starts long before the first has a response.
+    let slow =
+        [(); 2].map(|()| crate::support::relay::Relay::start(leader, Duration::from_millis(300)));
+    let peers = slow.iter().map(|it| it.address()).collect();
+    let cluster = Cluster::new(peers, Token::new(TOKEN).unwrap(), Default::default());
+    let options = SessionOptions {
+        volume: VOLUME.into(),
+        ..Default::default()
+    };
+    let session = Session::attach(cluster, options).await.unwrap();
+    assert!(slow.iter().all(|it| it.passed() > 0));
+    let status = nodes.cluster().status_of(leader).await.unwrap();
+    assert_eq!(status.sessions.len(), 1, "{:?}", status.sessions);
+    session.detach().await;
+    nodes.stop().await;
+}

@@ -231,6 +231,7 @@ impl Leader {
         if let Some(confined) = &confined {
             confined.greet(&mut hello);
         }
+        let newcomer = volume.newcomers.admit(hello.nonce)?;
         let session = match hello.session {
             resumed if resumed != 0 && !caller.may_resume(volume.id, resumed, &hello.proof) => {
                 return Ok(ended());
@@ -316,7 +317,10 @@ impl Leader {
             postponed: Default::default(),
         };
         tracing::debug!(session, volume = %hello.volume, host = %hello.host, "a session attached");
-        spawn_boxed(Arc::new(stream).run(inbound, peers, caller));
+        spawn_boxed(async move {
+            Arc::new(stream).run(inbound, peers, caller).await;
+            drop(newcomer);
+        });
         Ok(frames)
     }
 

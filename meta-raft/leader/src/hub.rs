@@ -19,6 +19,7 @@ use crate::allowance::Allowances;
 use crate::delegations::trees::entries::Bookmarks;
 use crate::grace::Grace;
 use crate::interest::StreamId;
+use crate::newcomers::Newcomers;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::reads::{self, Answer};
 use crate::volume_state::confirming::Outdates;
@@ -79,6 +80,7 @@ pub struct VolumeSessions {
     admitted: AtomicU64,
     /// Sessions that cannot read encrypted inline data, or have not told this leader that they can.
     pub(crate) older_sessions: Mutex<BTreeSet<u64>>,
+    pub(crate) newcomers: Newcomers,
 }
 
 impl VolumeSessions {
@@ -373,6 +375,7 @@ impl Hub {
             beaten: AtomicU64::new(0),
             admitted: AtomicU64::new(1),
             older_sessions: Mutex::new(known.into_iter().collect()),
+            newcomers: Newcomers::default(),
         });
         let made = Arc::clone(self.shared.volumes.write().entry(id).or_insert(made));
         // From here on every command is seen. What was applied before is in the records, so that reads of up to this

@@ -29,6 +29,7 @@ pub mod interest;
 mod leader;
 pub mod leadership;
 pub mod locks;
+mod newcomers;
 mod node;
 pub mod observer;
 pub mod opens;

@@ -153,6 +153,8 @@ impl Out {
 pub(super) struct State {
     pub(super) welcome: Arc<v1::Welcome>,
     pub(super) mount: MountId,
+    /// See `Hello.nonce`.
+    nonce: u64,
     /// The latest position that was told.
     pub(super) seen: Position,
     phase: Phase,
@@ -202,12 +204,12 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(now: BootInstant) -> Self {
+        // A fork copies the thread's generator, so two children would draw the same IDs from it.
+        let random = || rand::RngExt::random(&mut rand::rand_core::UnwrapErr(rand::rngs::SysRng));
         Self {
             welcome: Arc::default(),
-            // A fork copies the thread's generator, so two children would draw the same ID from it.
-            mount: MountId(rand::RngExt::random(&mut rand::rand_core::UnwrapErr(
-                rand::rngs::SysRng,
-            ))),
+            mount: MountId(random()),
+            nonce: random(),
             seen: Position::START,
             phase: Phase::Broken,
             next_id: 1,
@@ -635,6 +637,10 @@ impl State {
             volume,
             session: self.welcome.session,
             attempt,
+            nonce: match self.welcome.session {
+                0 => self.nonce,
+                _ => 0,
+            },
             host: options.host.clone(),
             mount_point: options.mount_point.clone(),
             build: options.build.clone(),
