@@ -24,6 +24,8 @@ pub struct Shutdown {
     fs: Arc<Fs>,
     /// Inodes whose data may have been lost while everything was stored.
     lost: Arc<Mutex<Vec<u64>>>,
+    /// Inodes of which the kernel may have kept changed pages.
+    uncollected: Arc<Mutex<Vec<u64>>>,
 }
 
 impl Shutdown {
@@ -32,6 +34,7 @@ impl Shutdown {
         Self {
             fs,
             lost: Arc::default(),
+            uncollected: Arc::default(),
         }
     }
 
@@ -46,13 +49,16 @@ impl Shutdown {
     }
 
     /// Has the kernel write back what programs have changed through mappings. That needs the mount
-    /// point, and must come before [`Shutdown::reject_changes`].
+    /// point, and must come before [`Shutdown::reject_changes`]. If it fails, [`Shutdown::finish`]
+    /// names the files.
     #[doc(hidden)]
     pub async fn collect_mapped_pages(&self, within: Duration) {
         let collecting = Box::pin(self.fs.kernel.write_back_all_mappings());
         let collected = tokio::time::timeout(within, collecting).await;
         if collected != Ok(Ok(())) {
             tracing::error!(?collected, "changes through memory mappings may be lost");
+            let files = self.fs.kernel.mapped_files();
+            self.uncollected.lock().extend(files);
         }
     }
 
@@ -117,6 +123,7 @@ impl Shutdown {
             // They may have been stored after all, or written anew.
             earlier.retain(|ino| fs.coherence().inodes.lost(*ino).is_some());
             lost.append(&mut earlier);
+            lost.append(&mut self.uncollected.lock());
             // Changes of names that were answered, and are known to be lost, or not known to be there.
             lost.extend(fs.coherence().ledger.with(Flag::Unmount));
             lost.extend(fs.outbox.deferral.iter().flat_map(|it| it.pending()));

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use nix::errno::Errno;
 
 use super::vanishing::{PATIENCE, without_expiry};
-use crate::support::{Cluster, Mount, Outage, noise, wait_for};
+use crate::support::{Cluster, Mount, Outage, free_ports, metric, noise, wait_for};
 
 /// No flush happens by itself, and one that nobody waits for comes too late.
 const SLOW: &[&str] = &["-o", "flush-age=60s,upload-limit=1M"];
@@ -774,4 +774,43 @@ input()
     job.wait().unwrap();
     assert!(status.success());
     assert_eq!(fs::read(there.join("file")).unwrap(), b"new");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_that_stops_without_the_pages_of_a_mapping_names_the_file() {
+    let cluster = without_expiry(1);
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let flags = ["--buffer-size", "32M", "--metrics", &address];
+    let mut mount = Mount::of(&cluster, "vol", &flags);
+    let script = "
+import mmap, os, sys, threading
+file = open(f'{sys.argv[1]}/weights', 'r+b')
+pages = mmap.mmap(file.fileno(), 0)
+pages[:] = b'new'
+# This fills the buffer, so that the page finds no room.
+filler = os.open(f'{sys.argv[1]}/filler', os.O_WRONLY | os.O_CREAT)
+threading.Thread(target=os.write, args=(filler, bytes(128 << 20))).start()
+input()
+";
+    fs::write(mount.join("weights"), "old").unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    let mut python = Command::new("python3");
+    python.args(["-c", script]).arg(&mount.path);
+    let mut job = python.stdin(Stdio::piped()).spawn().unwrap();
+    wait_for("a full buffer", PATIENCE, || {
+        (metric(&address, "heliofs_fuse_buffered_bytes") >= 32 << 20).then_some(())
+    });
+    mount.process.signal(nix::sys::signal::Signal::SIGTERM);
+    wait_for("the mount to give up the pages", PATIENCE, || {
+        let log = mount.process.log();
+        log.contains("memory mappings may be lost").then_some(())
+    });
+    // What the mount has received can still be stored.
+    outage.end();
+    let status = mount.process.wait(PATIENCE);
+    job.kill().unwrap();
+    job.wait().unwrap();
+    let log = mount.process.log_tail();
+    assert!(!status.success() && log.contains("weights"), "{log}");
 }

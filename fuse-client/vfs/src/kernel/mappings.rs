@@ -31,7 +31,7 @@ impl Kernel {
     }
 
     /// The files of which that is true.
-    fn mapped_files(&self) -> BTreeSet<u64> {
+    pub(crate) fn mapped_files(&self) -> BTreeSet<u64> {
         let writers = self.files.all().into_iter().filter(|it| it.is_writable);
         let inos = writers.map(|it| it.inode.ino);
         inos.filter(|ino| self.may_have_dirty_pages(*ino)).collect()
