@@ -139,7 +139,10 @@ fn a_snapshot_keeps_what_was_there_and_nobody_changes_it() {
         .run(&["snapshot", "rm", &url, "monday"])
         .failure(1, "no snapshot `monday`");
     fs::remove_dir_all(&back).unwrap();
-    fs::remove_dir_all(mount.join(".trash")).unwrap_err();
+    for hour in fs::read_dir(mount.join(".trash")).unwrap() {
+        let hour = hour.unwrap().path();
+        cluster.run(&["rmr", hour.to_str().unwrap()]).success();
+    }
     let checked = cluster.run(&["fsck", &url, "--level", "data"]);
     checked.success();
     wait_for("the removal", Duration::from_secs(30), || {

@@ -66,7 +66,10 @@ fn what_is_removed_is_kept_comes_back_and_expires() {
     assert_eq!(fs::read(mount.join("once")).unwrap(), b"new");
     let refused = fs::remove_dir_all(mount.join(".trash"));
     assert!(refused.is_err(), "the trash itself stays");
-    // It was emptied by that, for good, but for what was removed since.
+    assert_eq!(trashed(&mount.join(".trash")).len(), 5);
+    for kept in trashed(&mount.join(".trash")) {
+        cluster.run(&["rmr", kept.to_str().unwrap()]).success();
+    }
     assert_eq!(trashed(&mount.join(".trash")), Vec::<PathBuf>::new());
 
     fs::create_dir_all(mount.join("a/b")).unwrap();
@@ -260,9 +263,12 @@ fn hard_links_and_long_names_come_back_whole() {
     // What is removed in the trash is gone for good, and nothing names it any more.
     let hour = mount.join(".trash").join(&names(&mount.join(".trash"))[0]);
     let kept = names(&hour).into_iter().find(|name| name.contains("nnn"));
-    fs::remove_file(hour.join(kept.unwrap())).unwrap();
+    let purge = |path: &Path| cluster.run(&["rmr", path.to_str().unwrap()]).success();
+    purge(&hour.join(kept.unwrap()));
     assert_eq!(listed(), 4);
-    assert!(fs::remove_dir_all(mount.join(".trash")).is_err());
+    for hour in names(&mount.join(".trash")) {
+        purge(&mount.join(".trash").join(hour));
+    }
     assert_eq!(listed(), 0);
     mount.unmount();
     cluster.run(&["fsck", &url, "--level", "data"]).success();
@@ -414,4 +420,35 @@ fn a_file_is_not_restored_into_a_tree_that_stays_in_the_trash() {
     put_back(&cluster, "/tree").success();
     put_back(&cluster, "/tree/inner/file").success();
     assert!(mount.join("tree/inner/file").exists());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_program_that_empties_the_whole_mount_spares_the_trash() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("kept", &["--trash-days", "1"]);
+    for flags in [&[][..], &["--deferred"]] {
+        let mount = support::Mount::of(&cluster, "kept", flags);
+        let files = ["tree/deep/file", "file"];
+        fs::create_dir_all(mount.join("tree/deep")).unwrap();
+        for file in files {
+            fs::write(mount.join(file), file).unwrap();
+        }
+        let tree = mount.join("tree");
+        cluster.run(&["rmr", tree.to_str().unwrap()]).success();
+        // The second run also meets what the first has moved to the trash.
+        for _ in 0..2 {
+            let mut find = std::process::Command::new("find");
+            find.arg(&mount.path).args(["-mindepth", "1", "-delete"]);
+            let errors = String::from_utf8(find.output().unwrap().stderr).unwrap();
+            assert!(errors.contains("Operation not permitted"), "{errors}");
+        }
+        assert_eq!(names(&mount.path), [".trash"]);
+        let url = cluster.volume_url("kept");
+        cluster.run(&["restore", &url, "--put-back"]).success();
+        for file in files {
+            assert_eq!(fs::read_to_string(mount.join(file)).unwrap(), file);
+        }
+        mount.unmount();
+    }
 }

@@ -197,8 +197,11 @@ pub(crate) fn lose_name_or_keep<V: View>(
     reply: &mut v1::Reply,
 ) -> OpResult<()> {
     let last = inode.is_directory() || inode.nlink <= 1;
-    if last && !inode.is_snapshot() && trash::keeps(txn, parent)? {
-        return trash::take(txn, (parent, name), ino, inode, reply);
+    if last && !inode.is_snapshot() {
+        if trash::keeps(txn, parent)? {
+            return trash::take(txn, (parent, name), ino, inode, reply);
+        }
+        trash::protect_contents(txn, parent)?;
     }
     reply.orphaned = lose_name(txn, ino, inode)?;
     Ok(())

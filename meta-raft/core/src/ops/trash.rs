@@ -1,7 +1,7 @@
 //! The trash: what loses its last name is kept below `/.trash` for `trash_days`, by the hour of its removal.
 //!
-//! `/.trash/2026-11-22-07/<parent>-<inode>-<name>`: ordinary directories and entries, root's alone, which rename takes out again and unlink
-//! removes for good. If root has put something there under that name, the parent's number gets a zero in front, or several. A driver removes hours that
+//! `/.trash/2026-11-22-07/<parent>-<inode>-<name>`: ordinary directories and entries, root's alone, which rename takes out again and
+//! `RemoveTree` removes for good. If root has put something there under that name, the parent's number gets a zero in front, or several. A driver removes hours that
 //! are over.
 
 use bytes::Bytes;
@@ -90,21 +90,50 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
         // Somebody's own, from a time when the volume had no trash: what others remove is not handed to him.
         return Ok(false);
     }
-    let mut at = parent;
+    Ok(locate(txn, entry.ino, parent)? == Place::Tree)
+}
+
+/// Where a directory is.
+#[derive(PartialEq, Eq)]
+enum Place {
+    /// Below the root and outside the trash.
+    Tree,
+    /// In a tree that has no name any more.
+    Detached,
+    /// The trash, an hour, or a directory that root has made there.
+    Trash,
+    /// In a tree that was moved to the trash.
+    Trashed,
+}
+
+fn locate<V: View>(txn: &Txn<V>, trash: Ino, directory: Ino) -> OpResult<Place> {
+    let (mut at, mut inside) = (directory, Place::Trash);
     for _ in 0..TRASH_DEPTH_MAX {
-        if at == entry.ino {
-            return Ok(false);
+        if at == trash {
+            return Ok(inside);
         }
         if at == Ino::ROOT {
-            return Ok(true);
+            break;
         }
         let inode = ancestor(txn, at)?;
         if inode.nlink == 0 {
-            return Ok(false);
+            return Ok(Place::Detached);
+        }
+        if inode.has(AttrFlag::Trashed) {
+            inside = Place::Trashed;
         }
         at = inode.parent;
     }
-    Ok(true)
+    Ok(Place::Tree)
+}
+
+/// The trash, if the caller is a program and must therefore leave it alone.
+fn closed_to_caller<V: View>(txn: &Txn<V>) -> OpResult<Option<Ino>> {
+    if !txn.caller.is_program || !txn.has(Feature::LastingTrash) || txn.settings()?.trash_days == 0
+    {
+        return Ok(None);
+    }
+    Ok(txn.entry(Ino::ROOT, NAME)?.map(|it| it.ino))
 }
 
 /// Reads a directory without waiting for its holder, since no deferred operation gives a directory
@@ -153,27 +182,25 @@ pub(crate) fn take<V: View>(
 /// Rejects a program's new entry in a directory that was removed, as a volume without a trash does.
 /// Nobody would find the entry, and it would expire.
 pub(crate) fn protect_removed<V: View>(txn: &Txn<V>, directory: Ino) -> OpResult<()> {
-    if !txn.caller.is_program || !txn.has(Feature::LastingTrash) || txn.settings()?.trash_days == 0
-    {
-        return Ok(());
+    match closed_to_caller(txn)? {
+        Some(trash) if locate(txn, trash, directory)? == Place::Trashed => {
+            Err(FsError::NotFound.into())
+        }
+        _ => Ok(()),
     }
-    let Some(trash) = txn.entry(Ino::ROOT, NAME)? else {
-        return Ok(());
-    };
-    let (mut at, mut is_removed) = (directory, false);
-    for _ in 0..TRASH_DEPTH_MAX {
-        if at == trash.ino && is_removed {
-            return Err(FsError::NotFound.into());
-        }
-        if at == Ino::ROOT {
-            break;
-        }
-        let inode = ancestor(txn, at)?;
-        if inode.nlink == 0 {
-            break;
-        }
-        is_removed |= inode.has(AttrFlag::Trashed);
-        at = inode.parent;
+}
+
+/// Rejects a program's removal from `directory` if that is in the trash. Otherwise one
+/// `rsync --delete` of the root would remove the files and then their copies.
+pub(crate) fn protect_contents<V: View>(txn: &Txn<V>, directory: Ino) -> OpResult<()> {
+    if let Some(trash) = closed_to_caller(txn)?
+        && matches!(
+            locate(txn, trash, directory)?,
+            Place::Trash | Place::Trashed
+        )
+        && ancestor(txn, trash)?.uid == 0
+    {
+        return Err(FsError::NotPermitted.into());
     }
     Ok(())
 }
