@@ -43,7 +43,11 @@ fn the_only_copy_of_an_object_survives_two_promotions() {
     rejoin(&c, &b);
     at(&c, "mirror promote").failure(1, "still copying");
     at(&c, "mirror promote --even-if-incomplete").success();
-    at(a, "destroy --yes").failure(1, "not copied");
+    // Until `a` has switched to the new source, that one's old slot is the reason for the rejection.
+    wait_for("the switch", Duration::from_secs(60), || {
+        let rejected = at(a, "destroy --yes").failure(1, "");
+        rejected.err.contains("not copied").then_some(())
+    });
     rejoin(a, &c);
     at(a, "destroy --yes").failure(1, "not copied");
 }
