@@ -378,9 +378,13 @@ impl Node {
         }
 
         let (close, abort) = (CancellationToken::new(), CancellationToken::new());
-        let incoming = accept(listener, context.config.tls.clone(), Protocol::Http2);
-        let (first, others) = overflow::split(incoming, CONNECTIONS_BESIDE_RAFT_MAX);
         let overflow = overflow.unwrap_or_else(Handle::current);
+        let incoming = {
+            // Heartbeats must not wait for the TLS handshakes of a fleet that reconnects.
+            let _handshakes = overflow.enter();
+            accept(listener, context.config.tls.clone(), Protocol::Http2)
+        };
+        let (first, others) = overflow::split(incoming, CONNECTIONS_BESIDE_RAFT_MAX);
         let servers = [(commits, first), (overflow, others)].map(|(runtime, incoming)| {
             let abort = abort.clone();
             let incoming = incoming.map_ok(move |io| Connection::new(io, &abort));

@@ -17,6 +17,7 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -53,13 +54,16 @@ pub type Incoming = BoxStream<'static, io::Result<Accepted>>;
 
 /// Takes the connections of a listener; dropping the stream closes it. Without `tls` all of them are clear text. With it, clear text
 /// is let through as well, so that it can be answered: see [`Caller::is_refused`].
+///
+/// Handshakes run on the caller's runtime, even if another one polls the stream.
 pub fn accept(listener: TcpListener, tls: Option<Arc<Tls>>, protocol: Protocol) -> Incoming {
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let Some(tls) = tls else {
         let clear = |stream: TcpStream| Accepted::new(Either::Left(stream), Known::default());
         return incoming.map(move |stream| stream.map(clear)).boxed();
     };
-    tokio::spawn(Tls::watch(Arc::downgrade(&tls)));
+    let runtime = Handle::current();
+    runtime.spawn(Tls::watch(Arc::downgrade(&tls)));
     let door = Arc::new(Door {
         tls,
         protocol,
@@ -69,7 +73,7 @@ pub fn accept(listener: TcpListener, tls: Option<Arc<Tls>>, protocol: Protocol) 
         .map(move |stream| {
             let door = Arc::clone(&door);
             // In a task: a handshake is work for another core.
-            let task = tokio::spawn(async move {
+            let task = runtime.spawn(async move {
                 match stream {
                     Ok(stream) => door.open(stream).await.map(Ok),
                     Err(error) => Some(Err(error)),

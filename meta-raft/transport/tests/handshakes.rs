@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use meta_transport::accept::{Protocol, accept};
@@ -13,6 +14,7 @@ use meta_transport::refusal::TLS_ONLY_KEY;
 use meta_transport::{Caller, Dial, Files, Refusal, Tls};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::service::{InterceptorLayer, Routes};
@@ -167,4 +169,30 @@ async fn a_certificate_for_another_host_is_refused_until_its_files_are_replaced(
         }
     };
     tokio::time::timeout(WITHIN, replaced).await.unwrap();
+}
+
+#[test]
+fn handshakes_do_not_run_on_the_runtime_that_polls_the_connections() {
+    let directory = tempfile::tempdir().unwrap();
+    let tls = Tls::load(certify(directory.path(), "127.0.0.1"), false).unwrap();
+    let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
+    let (polling, shaking) = (runtime(), runtime());
+    let listener = polling.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    // It says nothing, so its handshake lasts.
+    let _caller = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let mut incoming = {
+        let _entered = shaking.enter();
+        accept(listener, Some(tls), Protocol::Http2)
+    };
+    let tasks = || [&polling, &shaking].map(|it| it.metrics().num_alive_tasks());
+    let before = tasks();
+    polling.block_on(std::future::poll_fn(|context| {
+        assert!(incoming.as_mut().poll_next(context).is_pending());
+        if tasks() == before {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
+    }));
+    assert_eq!(tasks(), [before[0], before[1] + 1]);
 }
