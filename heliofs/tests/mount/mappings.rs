@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::appends::encrypted_cluster;
 use super::vanishing::without_expiry;
-use crate::support::{Mount, Relay};
+use crate::support::{Cluster, Mount, Relay};
 
 /// Python's `mmap` would keep a descriptor of its own. The upload limit makes a flush that nobody
 /// waits for come too late.
@@ -290,4 +290,49 @@ while not done.is_set():
     assert os.pread(fd, len(data), 0) == data, n
 ",
     );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_unlock_stores_the_mapped_pages_although_its_probe_is_killed() {
+    const SCRIPT: &str = "
+import concurrent.futures, fcntl, glob, mmap, os, signal, sys, time
+here, there, worker, receive = sys.argv[1:]
+file = open(f'{here}/index', 'r+b', 0)
+pages = mmap.mmap(file.fileno(), 0)
+def change(value):
+    fcntl.lockf(file, fcntl.LOCK_EX)
+    pages[0] = value
+def unlock(): fcntl.lockf(file, fcntl.LOCK_UN)
+def read(path):
+    try: return open(path).read()
+    except OSError: return ''
+def freeze_probes():
+    lists = glob.glob(f'/proc/{worker}/task/*/children')
+    for pid in map(int, ' '.join(map(read, lists)).split()):
+        try: os.kill(pid, signal.SIGSTOP)
+        except ProcessLookupError: continue
+        yield pid
+def is_waiting():
+    threads = glob.glob(f'/proc/{worker}/task/*/syscall')
+    return any(read(it).startswith(f'{receive} ') for it in threads)
+# A probe exits when it is idle, so there may be none.
+probes = []
+while not probes:
+    change(1), unlock(), change(2)
+    probes = list(freeze_probes())
+unlocked = concurrent.futures.ThreadPoolExecutor().submit(unlock)
+while not (unlocked.done() or is_waiting()): time.sleep(0.01)
+for pid in probes: os.kill(pid, signal.SIGKILL)
+unlocked.result()
+assert open(f'{there}/index', 'rb').read(1) == bytes([2])
+";
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("probes", &[]);
+    let [here, there] = [(); 2].map(|()| cluster.mount("probes"));
+    std::fs::write(here.join("index"), [0; 4096]).unwrap();
+    let mut python = Command::new("python3");
+    python.args(["-c", SCRIPT]).arg(&here.path).arg(&there.path);
+    python.args([here.worker().to_string(), libc::SYS_recvfrom.to_string()]);
+    assert!(python.status().unwrap().success());
 }

@@ -422,6 +422,12 @@ impl Refresher {
     }
 }
 
+/// Whether a probe has failed because its process was killed or could not be started.
+fn lacks_process(error: &io::Error) -> bool {
+    use io::ErrorKind::{Interrupted, OutOfMemory, WouldBlock};
+    matches!(error.kind(), Interrupted | WouldBlock | OutOfMemory)
+}
+
 /// Tells the failures of a probe apart.
 fn outcome(probed: FsResult<Probed>) -> Result<(Option<Seen>, Option<Offer>), Failure> {
     let (result, offer) = probed.map_err(Failure::File)?;
@@ -430,11 +436,7 @@ fn outcome(probed: FsResult<Probed>) -> Result<(Option<Seen>, Option<Offer>), Fa
         |error| match error.raw_os_error().and_then(Errno::from_number) {
             Some(OUTDATED | Errno::INTR) => Failure::Overtaken,
             Some(errno @ (Errno::IO | Errno::NOSPC)) => Failure::File(errno),
-            _ if matches!(
-                error.kind(),
-                io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory
-            ) =>
-            {
+            _ if lacks_process(&error) => {
                 tracing::warn!(%error, "cannot start a process; raise the mount's limits");
                 Failure::File(Errno::IO)
             }

@@ -7,7 +7,7 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 
 use super::child::LEASED;
-use super::{Failure, Purpose, Query, Refresher, outcome};
+use super::{Failure, Purpose, Query, Refresher, lacks_process, outcome};
 use crate::cache::coherence::view::{Pages, Writer};
 use crate::cancel;
 use crate::errno::{Errno, FsResult};
@@ -172,9 +172,18 @@ impl Refresher {
             if is_leased() {
                 return (Err(LEASED.into()), None);
             }
-            it.run_probe(ino, Purpose::Flush, None)
+            let flush = || it.run_probe(ino, Purpose::Flush, None);
+            match flush() {
+                (Err(error), _) if lacks_process(&error) => flush(),
+                probed => probed,
+            }
         });
-        match outcome(probed.await) {
+        let probed = probed.await;
+        if matches!(&probed, Ok((Err(error), _)) if lacks_process(error)) {
+            // The call fails, but a lock ends all the same, and its next holder needs the pages.
+            self.drop_pages(ino, 0).await?;
+        }
+        match outcome(probed) {
             Ok(_) => Ok(()),
             Err(Failure::File(error)) => Err(error),
             Err(Failure::Overtaken) => Err(Errno::IO),
