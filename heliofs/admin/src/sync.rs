@@ -17,6 +17,7 @@ mod overlap;
 mod place;
 mod plan;
 mod preserve;
+mod source_links;
 mod summary;
 mod tree;
 
@@ -41,6 +42,7 @@ use self::place::{Ignored, Listing, PIECE, Place, Role, Trouble};
 pub use self::plan::Rules;
 use self::plan::{Pair, Progress, Step, first};
 pub use self::preserve::{Change, Preserve, PreservingJob};
+use self::source_links::SourceLinks;
 use self::summary::Tally;
 pub use self::summary::{FailedObject, Summary};
 use self::tree::Tree;
@@ -296,11 +298,7 @@ impl Job {
             (cautions, Some(single_plan(&source, &destination).await?))
         } else {
             let checked = ends.check_trees(&options, &filters, Unreadable::Fail);
-            let cautions = checked.await?;
-            if !options.dry_run && (options.rules.delete_src || options.rules.delete_dst) {
-                source.find_links(&filters).await?;
-            }
-            (cautions, None)
+            (checked.await?, None)
         };
         Ok(Self {
             options,
@@ -336,6 +334,7 @@ impl Job {
         let summary = Arc::new(Tally::new(&source, &destination, options.dry_run, progress));
         let resumed = checkpoint.as_ref().and_then(Checkpoint::done);
         let resumed = resumed.map(str::to_owned);
+        let source_links = SourceLinks::new(single.is_none().then(|| filters.clone()));
         let plan = single.unwrap_or_else(|| {
             plan(
                 &options,
@@ -352,6 +351,7 @@ impl Job {
             limit: RateLimit::new(options.bytes_per_second),
             check_new: options.check_new,
             cautions,
+            source_links,
             turns: copy::Turns::new(),
             rules: options.rules,
         };
@@ -806,6 +806,68 @@ mod tests {
         assert_eq!(sync(root.path(), &entries, Rules::default()).await, 2);
         assert_eq!(read(&root, "from/v1/f"), "one");
         assert!(!root.path().join("from/v1/new").exists());
+    }
+
+    #[tokio::test]
+    async fn no_copy_replaces_what_a_link_in_the_source_leads_to() {
+        let direct = [("to/a/blob", "only")];
+        let chained = [("disk/blob", "only"), ("to/a/blob", "-> ../../disk/blob")];
+        for target in [&direct[..], &chained] {
+            let root = tempfile::tempdir().unwrap();
+            let source = [
+                ("from/a/blob", "another"),
+                ("from/z/link", "-> ../../to/a/blob"),
+                ("from/unlinked", "longer"),
+                ("to/unlinked", "old"),
+            ];
+            let entries = [target, &source].concat();
+            assert_eq!(sync(root.path(), &entries, Rules::default()).await, 1);
+            let found = ["from/z/link", "to/z/link", "to/unlinked"].map(|it| read(&root, it));
+            assert_eq!(found, ["only", "only", "longer"]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_may_be_copied_over_itself_through_a_link() {
+        let root = tempfile::tempdir().unwrap();
+        let rules = Rules {
+            force_update: true,
+            ..Rules::default()
+        };
+        let entries = [("to/same", "data"), ("from/same", "-> ../to/same")];
+        assert_eq!(sync(root.path(), &entries, rules).await, 0);
+        assert_eq!(read(&root, "from/same"), "data");
+    }
+
+    #[tokio::test]
+    async fn a_link_is_replaced_although_the_source_has_a_link_to_the_same_file() {
+        let root = tempfile::tempdir().unwrap();
+        let entries = [
+            ("disk/v1", "one"),
+            ("disk/v2", "two"),
+            ("to/current", "-> ../disk/v1"),
+            ("from/current", "-> ../disk/v2"),
+            ("from/previous", "-> ../disk/v1"),
+        ];
+        assert_eq!(sync(root.path(), &entries, Rules::default()).await, 0);
+        let found = ["to/current", "to/previous"].map(|it| read(&root, it));
+        assert_eq!(found, ["two", "one"]);
+    }
+
+    #[tokio::test]
+    async fn no_deletion_breaks_a_chain_of_links_from_the_source() {
+        let root = tempfile::tempdir().unwrap();
+        let rules = Rules {
+            delete_dst: true,
+            ..Rules::default()
+        };
+        let entries = [
+            ("disk/blob", "only"),
+            ("to/a/hop", "-> ../../disk/blob"),
+            ("from/z/link", "-> ../../to/a/hop"),
+        ];
+        assert_eq!(sync(root.path(), &entries, rules).await, 1);
+        assert_eq!(read(&root, "from/z/link"), "only");
     }
 
     #[tokio::test]

@@ -16,6 +16,7 @@ use super::marker;
 use super::overlap::{Cautions, Ends};
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step, compare_seconds};
+use super::source_links::SourceLinks;
 use super::tree::{Link, Tree};
 
 /// S3 takes 10,000 parts; room for a source that grew.
@@ -65,6 +66,7 @@ pub(crate) struct Copier {
     pub(crate) check_new: bool,
     pub(crate) rules: Rules,
     pub(super) cautions: Cautions,
+    pub(super) source_links: SourceLinks,
     pub(super) turns: Turns,
 }
 
@@ -258,13 +260,19 @@ impl Copier {
 
     /// Fails if the source has a symbolic link to this file of `place`.
     async fn check_unlinked(&self, place: &Place, key: &str) -> Result<(), Trouble> {
-        if let (Some(source), Some(tree)) = (self.source.tree(), place.tree())
-            && let Some(link) = source.link_to(tree, key).await?
+        let links = &self.source_links;
+        links.check(&self.source, place, key, "deleted").await
+    }
+
+    /// Fails if a copy would change what a symbolic link in the source shows.
+    async fn check_replaceable(&self, key: &str) -> Result<(), Trouble> {
+        let (from, to) = (&self.source, &self.destination);
+        if let (Some(source), Some(destination)) = (from.tree(), to.tree())
+            // The copy reports why a path leads to no file, if that matters.
+            && destination.stat(key).await.is_ok_and(|it| it.is_file())
+            && source.shared_file(key, destination, key).await?.is_none()
         {
-            return Err(Trouble::Failed(format!(
-                "it is not deleted, because the symbolic link {link} in SRC leads to it; run the \
-                 command again once that link is gone"
-            )));
+            self.source_links.check(from, to, key, "replaced").await?;
         }
         Ok(())
     }
@@ -382,6 +390,7 @@ impl Copier {
 
     /// Copies; how many bytes it were.
     async fn copy(&self, object: &PlainObject) -> Result<u64, Trouble> {
+        self.check_replaceable(&object.key).await?;
         let mut tries = 1;
         loop {
             let outcome = match self.copy_once(object).await {

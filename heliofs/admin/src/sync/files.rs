@@ -5,6 +5,7 @@ mod local;
 mod stat;
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -26,6 +27,9 @@ pub(super) const OF_THE_VOLUME: [&str; 2] = [names::TRASH, names::SNAPSHOTS];
 /// The threads that may wait for one volume. Its client needs some of Tokio's 512 blocking threads
 /// to make progress, and a sync may have two volumes.
 const WAITING_MAX: u32 = 192;
+
+/// The most symbolic links that Linux follows in one path.
+const LINKS_MAX: usize = 40;
 
 /// A file system. Call the methods that access it inside [`Files::run`].
 #[derive(Clone, Debug)]
@@ -144,12 +148,36 @@ impl Files {
         }
     }
 
-    pub(super) fn is_link(&self, path: &Path) -> io::Result<bool> {
+    /// Does not follow a symbolic link at the end of `path`.
+    pub(super) fn lstat(&self, path: &Path) -> io::Result<Stat> {
         let Some(root) = self.volume() else {
-            return Ok(fs::symlink_metadata(path)?.is_symlink());
+            return Ok(Stat::local(&fs::symlink_metadata(path)?));
         };
         let attr = inode(root, parent(path))?.lookup(name(path))?;
-        Ok(Stat::in_volume(root, &attr.ok_or(io::ErrorKind::NotFound)?).is_symlink())
+        Ok(Stat::in_volume(root, &attr.ok_or(io::ErrorKind::NotFound)?))
+    }
+
+    pub(super) fn is_link(&self, path: &Path) -> io::Result<bool> {
+        Ok(self.lstat(path)?.is_symlink())
+    }
+
+    /// The further links that the symbolic link at `path` leads through, and then its file.
+    pub(super) fn follow(&self, path: &Path) -> io::Result<Vec<Stat>> {
+        let (mut path, mut entry) = (path.to_owned(), self.lstat(path)?);
+        let mut chain = Vec::new();
+        while entry.is_symlink() {
+            if chain.len() == LINKS_MAX {
+                return Err(io::Error::from_raw_os_error(libc::ELOOP));
+            }
+            let target = match self.volume() {
+                None => fs::read_link(&path)?,
+                Some(root) => OsStr::from_bytes(&root.at(entry.ino).read_link()?).into(),
+            };
+            path = parent(&path).join(target);
+            entry = self.lstat(&path)?;
+            chain.push(entry.clone());
+        }
+        Ok(chain)
     }
 
     /// Special files may have the type `Unknown`.

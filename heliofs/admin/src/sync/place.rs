@@ -301,7 +301,7 @@ impl Place {
         }
     }
 
-    /// Finds the symbolic links to files, so that no deletion comes before a listing has seen them.
+    /// Finds the symbolic links to files ahead of the listing.
     pub(super) async fn find_links(&self, filters: &Filters) -> Result<()> {
         let Kinds::Tree(tree) = &self.kind else {
             return Ok(());

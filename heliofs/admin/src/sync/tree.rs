@@ -217,10 +217,10 @@ impl Tree {
         self.links.has(key)
     }
 
-    /// A symbolic link of this tree that would lead nowhere without the file at `key` of `other`.
-    /// It finds only links that a walk has seen.
+    /// A symbolic link of this tree that leads to or through the entry `key` of `other`. It finds
+    /// only links that a walk has seen.
     pub(super) async fn link_to(&self, other: &Self, key: &str) -> io::Result<Option<String>> {
-        if self.links.is_empty() || other.was_link(key) {
+        if self.links.is_empty() {
             return Ok(None);
         }
         let target = match other.stat(key).await {
@@ -228,15 +228,24 @@ impl Tree {
             target => target?,
         };
         for link in self.links.to(target.ino) {
-            match self.stat(&link).await {
-                Ok(found) if found.is_file_of(&target, &other.stat(key).await?) => {
-                    return Ok(Some(link));
-                }
+            match self.depends_on(&link, other, key).await {
+                Ok(true) => return Ok(Some(link)),
                 Err(error) if !is_absent(&error) => return Err(error),
                 _ => {}
             }
         }
         Ok(None)
+    }
+
+    async fn depends_on(&self, link: &str, other: &Self, key: &str) -> io::Result<bool> {
+        let entry = || {
+            let path = other.path(key);
+            other.files.run(move |files| files.lstat(&path))
+        };
+        let (before, link) = (entry().await?, self.path(link));
+        let chain = self.files.run(move |files| files.follow(&link)).await?;
+        let after = entry().await?;
+        Ok(chain.iter().any(|it| it.is_file_of(&before, &after)))
     }
 
     /// The name of an attribute in which a gateway keeps a header that the file's content may need.
