@@ -100,16 +100,19 @@ def test_a_worker_ends_its_session(fs, cluster, method):
     assert "(library)" in heliofs("status", url, "--json")
 
 
-def touch_and_die(fs, path):
+def touch_and_die(fs, path, together):
     fs.touch(path)
+    # Otherwise one session could expire while the other worker is still starting.
+    together.wait(PATIENCE)
     signal.raise_signal(signal.SIGTERM)
 
 
 def test_killed_workers_leave_the_volume_healthy(fs, cluster):
     url = "helio://" + cluster.format("killed")
     # A pool kills its workers in this way too, unless they are quicker to exit.
-    for number in range(2):
-        worker = start("spawn", touch_and_die, fs, f"{url}/{number}")
+    together = multiprocessing.get_context("spawn").Barrier(2)
+    workers = [start("spawn", touch_and_die, fs, f"{url}/{it}", together) for it in range(2)]
+    for worker in workers:
         worker.join(PATIENCE)
         assert worker.exitcode == -signal.SIGTERM
 

@@ -547,18 +547,24 @@ fn the_changelog_is_packed_on_its_way() {
     let url = format!("helio://{}", relay.address());
     let mirror = mirror_of(&source, &url, 1, &[]);
     catch_up(&source, &mirror, "packed");
-    let before = (mirror_status(&mirror, "packed").unwrap(), relay.passed());
-    for number in 0..1500 {
-        fs::write(mount.join(format!("a-name-of-some-length-{number}")), "x").unwrap();
-    }
-    File::open(&mount.path).unwrap().sync_all().unwrap();
+    let before = mirror_status(&mirror, "packed").unwrap();
+    let stem = "a-name-of-some-length";
+    let passed = relay.record(|| {
+        for number in 0..1500 {
+            fs::write(mount.join(format!("{stem}-{number}")), "x").unwrap();
+        }
+        File::open(&mount.path).unwrap().sync_all().unwrap();
+        catch_up(&source, &mirror, "packed");
+    });
     assert_mirror_equal(&source, &mirror, "packed");
     let after = mirror_status(&mirror, "packed").unwrap();
-    let passed = relay.passed() - before.1;
-    let grown = |key: &str| after[key].as_u64().unwrap() - before.0[key].as_u64().unwrap();
+    let grown = |key: &str| after[key].as_u64().unwrap() - before[key].as_u64().unwrap();
     let (plain, received) = (grown("stream_plain_bytes"), grown("stream_bytes"));
     assert!(plain > 100_000, "{after}");
     assert!(received * 2 < plain, "{received} bytes of {plain}");
-    // What the link saw: reports of the slot and comparisons are on it, too.
-    assert!(passed < plain, "{passed} bytes for {plain}");
+    // The link also carries periodic reports, so its volume depends on how long the test takes.
+    assert!(passed.len() > 1500, "the changelog has bypassed the relay");
+    let names = passed.windows(stem.len());
+    let names = names.filter(|it| *it == stem.as_bytes()).count();
+    assert!(names < 150, "{names} names have passed uncompressed");
 }

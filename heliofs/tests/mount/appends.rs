@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, Mount, noise, wait_for};
+use crate::support::{Cluster, Mount, Outage, noise, wait_for};
 
 const VOLUME: &str = "logs";
 
@@ -70,12 +70,9 @@ fn bytes_below(path: &Path) -> u64 {
 
 /// Runs `work` while every request to the bucket fails, so that nothing can be uploaded or moved.
 pub(crate) fn without_bucket<T>(cluster: &Cluster, work: impl FnOnce() -> T) -> T {
-    let [bucket, away] = ["bucket", "away"].map(|name| cluster.directory.join(name));
-    fs::rename(&bucket, &away).unwrap();
-    fs::write(&bucket, b"not a directory").unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
     let result = work();
-    fs::remove_file(&bucket).unwrap();
-    fs::rename(&away, &bucket).unwrap();
+    outage.end();
     result
 }
 

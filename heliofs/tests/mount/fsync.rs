@@ -7,7 +7,7 @@ use std::io::Write;
 use std::os::fd::IntoRawFd;
 use std::time::Duration;
 
-use support::{Cluster, wait_for};
+use support::{Cluster, Outage, wait_for};
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -24,11 +24,7 @@ fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
     file.write_all(&vec![1u8; 100_000]).unwrap();
     file.sync_all().unwrap();
 
-    // The bucket is gone: a file lies where its directory was.
-    let bucket = cluster.directory.join("bucket");
-    let away = cluster.directory.join("bucket-away");
-    fs::rename(&bucket, &away).unwrap();
-    fs::write(&bucket, b"not a directory").unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
     waiting.write_all(&vec![3u8; 100_000]).unwrap();
     let waiting = std::thread::spawn(move || waiting.sync_all());
     file.write_all(&vec![2u8; 100_000]).unwrap();
@@ -54,8 +50,7 @@ fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
     fs::write(mount.join("small"), b"inline").unwrap();
     assert_eq!(fs::read(mount.join("small")).unwrap(), b"inline");
 
-    fs::remove_file(&bucket).unwrap();
-    fs::rename(&away, &bucket).unwrap();
+    outage.end();
     file.sync_all().expect("the bucket is back");
     drop(file);
     mount.unmount();
@@ -77,7 +72,7 @@ fn a_mapped_page_that_is_changed_while_the_bucket_fails_is_stored_later() {
     cluster.format_file("mapped", &[]);
     let mount = support::Mount::of(&cluster, "mapped", &["--io-timeout", "1s"]);
     let script = "
-import mmap, os, sys
+import ctypes, mmap, os, sys
 path, bucket = sys.argv[1:]
 file = os.open(path, os.O_RDWR | os.O_CREAT)
 os.ftruncate(file, 3 * 4096)
@@ -86,13 +81,16 @@ def is_synced():
     try: mapped.flush()
     except OSError: return False
     return True
-os.rename(bucket, bucket + '-away')
-open(bucket, 'w').close()
+def exchange():
+    # AT_FDCWD and RENAME_EXCHANGE. Between two steps, an upload could create the directory.
+    names = os.fsencode(bucket), os.fsencode(bucket + '-away')
+    assert ctypes.CDLL(None).renameat2(-100, names[0], -100, names[1], 2) == 0
+open(bucket + '-away', 'w').close()
+exchange()
 for page in range(3):
     mapped[page * 4096] = 1
     assert not is_synced()
-os.remove(bucket)
-os.rename(bucket + '-away', bucket)
+exchange()
 assert is_synced() or is_synced()
 ";
     let mut python = std::process::Command::new("python3");

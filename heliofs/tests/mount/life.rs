@@ -4,7 +4,6 @@ use crate::support;
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::Signal;
 use support::cluster::{HELIOFS, run};
 use support::mount::is_mounted;
-use support::{Cluster, Mount, wait_for};
+use support::{Cluster, Mount, Outage, wait_for};
 
 fn cluster(volume: &str) -> Cluster {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -195,31 +194,9 @@ fn a_mount_in_use_is_not_unmounted() {
 }
 
 /// The bucket of a volume of [`cluster`] can't be reached until the guard goes.
-struct Away {
-    bucket: PathBuf,
-    aside: PathBuf,
-}
-
-impl Away {
-    fn take(cluster: &Cluster) -> Self {
-        let away = Self {
-            bucket: cluster.directory.join("bucket"),
-            aside: cluster.directory.join("bucket-aside"),
-        };
-        fs::rename(&away.bucket, &away.aside).unwrap();
-        fs::write(&away.bucket, b"not a directory").unwrap();
-        away
-    }
-}
-
-impl Drop for Away {
-    fn drop(&mut self) {
-        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-        // In one step, or a retried upload could create the directory in between.
-        let exchange = RenameFlags::RENAME_EXCHANGE;
-        renameat2(AT_FDCWD, &self.aside, AT_FDCWD, &self.bucket, exchange).unwrap();
-        fs::remove_file(&self.aside).unwrap();
-    }
+fn take_bucket(cluster: &Cluster) -> impl Drop + use<> {
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
+    scopeguard::guard(outage, Outage::end)
 }
 
 /// More than fits into the metadata.
@@ -243,7 +220,7 @@ fn a_volume_stays_mounted_while_its_data_can_t_be_stored() {
     let cluster = cluster("stays");
     let mut mount = Mount::deferred(&cluster, "stays", IMPATIENT);
     fs::create_dir(mount.join("dir")).unwrap();
-    let away = Away::take(&cluster);
+    let away = take_bucket(&cluster);
     fs::write(mount.join("dir/file"), content()).unwrap();
     let ran = umount(&mount, &["--timeout", "3s"]);
     ran.failure(1, "/dir/file");
@@ -262,7 +239,7 @@ fn a_mount_that_the_kernel_let_go_stores_everything_before_it_ends() {
     let cluster = cluster("behind");
     for flags in [MntFlags::empty(), MntFlags::MNT_DETACH] {
         let mut mount = Mount::deferred(&cluster, "behind", IMPATIENT);
-        let away = Away::take(&cluster);
+        let away = take_bucket(&cluster);
         fs::write(mount.join("file"), content()).unwrap();
         fs::write(mount.join("other"), content()).unwrap();
         umount2(&mount.path, flags).unwrap();
@@ -294,7 +271,7 @@ fn only_an_unmount_by_force_gives_data_up_and_it_names_the_files() {
         .unwrap()
         .sync_all()
         .unwrap();
-    let away = Away::take(&cluster);
+    let away = take_bucket(&cluster);
     let mut open = File::create_new(mount.join("given up")).unwrap();
     open.write_all(&content()).unwrap();
     let ran = umount(&mount, &["--force"]).failure(1, "/given up");
@@ -375,7 +352,7 @@ fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
         &[IMPATIENT, &["--flush-age", "60s"]].concat(),
     );
     let other = cluster.mount("refused");
-    let away = Away::take(&cluster);
+    let away = take_bucket(&cluster);
     fs::write(mount.join("file"), content()).unwrap();
     // Only a silent mount loses its delegation.
     mount.process.freeze();

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use support::{Cluster, LostReplies, Mount, Relay, S3, SetAtEnd, wait_for};
+use support::{Cluster, LostReplies, Mount, Outage, Relay, S3, SetAtEnd, wait_for};
 
 /// Nothing is stored by itself within a test.
 const NEVER: &str = "60s";
@@ -547,10 +547,7 @@ fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
         file.sync_all().unwrap();
         file.write_all_at(&content(1, 100_000), 0).unwrap();
     }
-    let bucket = two.cluster.directory.join("bucket");
-    let away = two.cluster.directory.join("bucket-away");
-    fs::rename(&bucket, &away).unwrap();
-    fs::write(&bucket, b"not a directory").unwrap();
+    let outage = Outage::begin(&two.cluster.directory.join("bucket"));
 
     // If this waited for the flush, it would fail at the deadline of operations.
     assert_eq!(fs::metadata(b.join("file")).unwrap().len(), 100_000);
@@ -562,8 +559,7 @@ fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
     let path = b.join("overtaken");
     let newer = std::thread::spawn(|| fs::write(path, b"newer"));
 
-    fs::remove_file(&bucket).unwrap();
-    fs::rename(&away, &bucket).unwrap();
+    outage.end();
     File::open(a.join("file")).unwrap();
     assert!(fs::read(b.join("file")).unwrap() == content(1, 100_000));
     newer.join().unwrap().unwrap();
@@ -802,9 +798,7 @@ fn what_lies_in_the_metadata_waits_for_no_bucket() {
     let flags = ["--flush-age", "100ms", "--metrics", &address];
     let two = Two::new("counter", 1, &[], &[]);
     let a = Mount::deferred(&two.cluster, "counter", &flags);
-    let bucket = two.cluster.directory.join("bucket");
-    fs::rename(&bucket, two.cluster.directory.join("bucket-away")).unwrap();
-    fs::write(&bucket, b"not a directory").unwrap();
+    Outage::begin(&two.cluster.directory.join("bucket"));
     // The mount stores both at once.
     fs::write(a.join("large"), content(1, 1 << 20)).unwrap();
     fs::write(a.join("counter"), b"1").unwrap();

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use support::cluster::HELIOFS;
-use support::{Cluster, Disk, LostReplies, Mount, scratch, wait_for};
+use support::{Cluster, Disk, LostReplies, Mount, Outage, scratch, wait_for};
 
 /// Far longer than anything here takes.
 const SOON: Duration = Duration::from_secs(60);
@@ -66,14 +66,8 @@ impl Writeback {
     }
 
     /// The bucket can't be reached until the guard goes.
-    fn bucket_down(&self) -> Down {
-        let down = Down {
-            bucket: self.bucket(),
-            away: self.cluster.directory.join("bucket-away"),
-        };
-        fs::rename(&down.bucket, &down.away).unwrap();
-        fs::write(&down.bucket, b"not a directory").unwrap();
-        down
+    fn bucket_down(&self) -> impl Drop + use<> {
+        scopeguard::guard(Outage::begin(&self.bucket()), Outage::end)
     }
 
     /// Nothing can be stored until the guard goes, in a bucket without objects, whose marker can be read.
@@ -114,18 +108,6 @@ impl Drop for Refused {
         for file in &self.files {
             fs::remove_file(file).unwrap();
         }
-    }
-}
-
-struct Down {
-    bucket: PathBuf,
-    away: PathBuf,
-}
-
-impl Drop for Down {
-    fn drop(&mut self) {
-        fs::remove_file(&self.bucket).unwrap();
-        fs::rename(&self.away, &self.bucket).unwrap();
     }
 }
 

@@ -22,6 +22,7 @@ struct Shared {
     /// It cuts itself when as many bytes went through.
     passes_max: AtomicU64,
     refused: AtomicU64,
+    recording: Mutex<Option<Vec<u8>>>,
     open: Mutex<Vec<TcpStream>>,
 }
 
@@ -85,6 +86,7 @@ impl Relay {
             passed: AtomicU64::new(0),
             passes_max: AtomicU64::new(u64::MAX),
             refused: AtomicU64::new(0),
+            recording: Mutex::default(),
             open: Mutex::default(),
         });
         let accepting = Arc::clone(&shared);
@@ -122,6 +124,13 @@ impl Relay {
     /// Bytes that went through, both ways.
     pub fn passed(&self) -> u64 {
         self.shared.passed.load(Ordering::Relaxed)
+    }
+
+    /// Runs `work`, and returns what went through meanwhile, both ways.
+    pub fn record(&self, work: impl FnOnce()) -> Vec<u8> {
+        *self.shared.recording.lock().unwrap() = Some(Vec::new());
+        work();
+        self.shared.recording.lock().unwrap().take().unwrap()
     }
 
     /// Connections that were tried while it was cut.
@@ -198,6 +207,9 @@ fn pass(shared: &Arc<Shared>, (mut from, mut to): (TcpStream, TcpStream), paced:
             if after > shared.passes_max.load(Ordering::Relaxed) {
                 shared.cut();
                 break;
+            }
+            if let Some(recording) = &mut *shared.recording.lock().unwrap() {
+                recording.extend_from_slice(&bytes);
             }
             if to.write_all(&bytes).is_err() {
                 break;

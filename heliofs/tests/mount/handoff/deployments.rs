@@ -16,7 +16,7 @@ use crate::support::cluster::{HELIOFS, run};
 use crate::support::mirror::{catch_up, mirror_of};
 use crate::support::secured::Secured;
 use crate::support::token::{keep, token};
-use crate::support::{Cluster, Mount, need_root_and_fuse, noise, scratch, wait_for};
+use crate::support::{Cluster, Mount, Outage, need_root_and_fuse, noise, scratch, wait_for};
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -184,15 +184,11 @@ fn a_mount_of_a_mirror_is_upgraded_before_and_after_its_promotion() {
 fn a_mount_that_cannot_flush_is_not_upgraded_and_keeps_its_data() {
     let cluster = cluster();
     let mount = cluster.mount_deferred(VOLUME);
-    let bucket = cluster.directory.join("bucket");
-    let away = bucket.with_extension("away");
-    fs::rename(&bucket, &away).unwrap();
-    fs::write(&bucket, "not a directory").unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket"));
     let data = noise(300_000, 1);
     fs::write(mount.join("file"), &data).unwrap();
     try_upgrade(&mount, &["--timeout", "2s"]).failure(1, "cannot be upgraded");
-    fs::remove_file(&bucket).unwrap();
-    fs::rename(&away, &bucket).unwrap();
+    outage.end();
     mount.unmount();
     assert!(fs::read(cluster.mount(VOLUME).join("file")).unwrap() == data);
 }
