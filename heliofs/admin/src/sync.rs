@@ -855,6 +855,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_file_is_replaced_although_the_source_links_to_another_of_its_names() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |name| root.path().join(name);
+        for directory in ["from", "to"] {
+            fs::create_dir(at(directory)).unwrap();
+        }
+        fs::write(at("to/log"), "rotated").unwrap();
+        fs::hard_link(at("to/log"), at("from/log.1")).unwrap();
+        let entries = [("from/log", "new"), ("from/previous", "-> log.1")];
+        assert_eq!(sync(root.path(), &entries, Rules::default()).await, 0);
+        let found = ["to/log", "to/previous"].map(|it| read(&root, it));
+        assert_eq!(found, ["new", "rotated"]);
+    }
+
+    #[tokio::test]
     async fn no_deletion_breaks_a_chain_of_links_from_the_source() {
         let root = tempfile::tempdir().unwrap();
         let rules = Rules {

@@ -161,8 +161,14 @@ impl Files {
         Ok(self.lstat(path)?.is_symlink())
     }
 
-    /// The further links that the symbolic link at `path` leads through, and then its file.
-    pub(super) fn follow(&self, path: &Path) -> io::Result<Vec<Stat>> {
+    /// The attributes of the directory that has the entry `path`.
+    pub(super) fn stat_parent(&self, path: &Path) -> io::Result<Stat> {
+        self.stat(parent(path))
+    }
+
+    /// The further links that the symbolic link at `path` leads through, and then its file. Each
+    /// comes with the inode number of its directory.
+    pub(super) fn follow(&self, path: &Path) -> io::Result<Vec<(Stat, u64)>> {
         let (mut path, mut entry) = (path.to_owned(), self.lstat(path)?);
         let mut chain = Vec::new();
         while entry.is_symlink() {
@@ -175,7 +181,7 @@ impl Files {
             };
             path = parent(&path).join(target);
             entry = self.lstat(&path)?;
-            chain.push(entry.clone());
+            chain.push((entry.clone(), self.stat_parent(&path)?.ino));
         }
         Ok(chain)
     }

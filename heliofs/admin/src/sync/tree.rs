@@ -205,8 +205,11 @@ impl Tree {
     pub(super) fn find_links(&self, enter: &dyn Fn(&str) -> bool) -> io::Result<()> {
         let mut directories = vec![String::new()];
         while let Some(directory) = directories.pop() {
-            let names = self.names(&directory, false, &mut |_| true);
-            let names = names.map_err(|(_, error)| error)?.into_iter();
+            let names = match self.names(&directory, false, &mut |_| true) {
+                // The listing reports this directory if the run reaches it.
+                Err((_, error)) if error.kind() == io::ErrorKind::PermissionDenied => continue,
+                names => names.map_err(|(_, error)| error)?.into_iter(),
+            };
             directories.extend(names.filter(|key| key.ends_with('/') && enter(key)));
         }
         Ok(())
@@ -245,7 +248,12 @@ impl Tree {
         let (before, link) = (entry().await?, self.path(link));
         let chain = self.files.run(move |files| files.follow(&link)).await?;
         let after = entry().await?;
-        Ok(chain.iter().any(|it| it.is_file_of(&before, &after)))
+        let path = other.path(key);
+        let parent = other.files.run(move |it| it.stat_parent(&path)).await?;
+        // A hard link in another directory is an entry of its own.
+        Ok(chain.iter().any(|(found, directory)| {
+            found.is_file_of(&before, &after) && (found.nlink == 1 || *directory == parent.ino)
+        }))
     }
 
     /// The name of an attribute in which a gateway keeps a header that the file's content may need.
