@@ -16,7 +16,7 @@ use super::marker;
 use super::overlap::{Cautions, Ends};
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step, compare_seconds};
-use super::source_links::SourceLinks;
+use super::source_links::{Change, SourceLinks};
 use super::tree::{Link, Tree};
 
 /// S3 takes 10,000 parts; room for a source that grew.
@@ -261,20 +261,15 @@ impl Copier {
     /// Fails if the source has a symbolic link to this file of `place`.
     async fn check_unlinked(&self, place: &Place, key: &str) -> Result<(), Trouble> {
         let links = &self.source_links;
-        links.check(&self.source, place, key, "deleted").await
+        links.check(&self.source, place, key, Change::Delete).await
     }
 
     /// Fails if a copy would change what a symbolic link in the source shows.
     async fn check_replaceable(&self, key: &str) -> Result<(), Trouble> {
         let (from, to) = (&self.source, &self.destination);
-        if let (Some(source), Some(destination)) = (from.tree(), to.tree())
-            // The copy reports why a path leads to no file, if that matters.
-            && destination.stat(key).await.is_ok_and(|it| it.is_file())
-            && source.shared_file(key, destination, key).await?.is_none()
-        {
-            self.source_links.check(from, to, key, "replaced").await?;
-        }
-        Ok(())
+        self.source_links
+            .check(from, to, key, Change::Replace)
+            .await
     }
 
     /// Fails unless the destination has the headers that may be needed to read the source's object.

@@ -6,7 +6,7 @@ mod stat;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -166,22 +166,32 @@ impl Files {
         self.stat(parent(path))
     }
 
-    /// The further links that the symbolic link at `path` leads through, and then its file. Each
-    /// comes with the inode number of its directory.
-    pub(super) fn follow(&self, path: &Path) -> io::Result<Vec<(Stat, u64)>> {
-        let (mut path, mut entry) = (path.to_owned(), self.lstat(path)?);
-        let mut chain = Vec::new();
-        while entry.is_symlink() {
-            if chain.len() == LINKS_MAX {
+    /// The links to files and directories that the symbolic link at `path` leads through, and its
+    /// file. Each comes with its directory.
+    pub(super) fn follow(&self, path: &Path) -> io::Result<Vec<(Stat, Stat)>> {
+        let (mut pending, mut chain) = (vec![(path.to_owned(), self.lstat(path)?)], Vec::new());
+        while let Some((link, entry)) = pending.pop() {
+            if !entry.is_symlink() {
+                continue;
+            }
+            if chain.len() > LINKS_MAX {
                 return Err(io::Error::from_raw_os_error(libc::ELOOP));
             }
-            let target = match self.volume() {
-                None => fs::read_link(&path)?,
+            let target: PathBuf = match self.volume() {
+                None => fs::read_link(&link)?,
                 Some(root) => OsStr::from_bytes(&root.at(entry.ino).read_link()?).into(),
             };
-            path = parent(&path).join(target);
-            entry = self.lstat(&path)?;
-            chain.push((entry.clone(), self.stat_parent(&path)?.ino));
+            let mut path = parent(&link).to_owned();
+            for component in target.components() {
+                path.push(component);
+                if let Component::Normal(_) = component
+                    && let entry = self.lstat(&path)?
+                    && !entry.is_dir()
+                {
+                    chain.push((entry.clone(), self.stat_parent(&path)?));
+                    pending.push((path.clone(), entry));
+                }
+            }
         }
         Ok(chain)
     }

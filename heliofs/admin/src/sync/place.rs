@@ -301,17 +301,6 @@ impl Place {
         }
     }
 
-    /// Finds the symbolic links to files ahead of the listing.
-    pub(super) async fn find_links(&self, filters: &Filters) -> Result<()> {
-        let Kinds::Tree(tree) = &self.kind else {
-            return Ok(());
-        };
-        let (walked, filters) = (tree.clone(), filters.clone());
-        let find = move |_: &Files| walked.find_links(&|directory| filters.keeps(directory));
-        let found = tree.files().run(find).await;
-        found.while_(format_args!("list {}", self.shown))
-    }
-
     /// Stores an empty object.
     pub(super) async fn touch(&self, key: &str) -> Result<()> {
         match &self.kind {

@@ -1,5 +1,6 @@
 //! [`Tree`]: a directory of this machine or of a volume as a place of objects. Keys are paths.
 
+use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -9,11 +10,11 @@ use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
 use heliofs_proto::names::describes_content;
 use heliofs_proto::names::is_internal;
+use parking_lot::Mutex;
 use rustix::fs::FileType;
 
 use super::detours::Detours;
 use super::files::{File, Files, Identity, OF_THE_VOLUME, Stat, nanos, reserved};
-use super::links::Links;
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
 pub(super) const TEMPORARY: &str = heliofs_proto::names::SYNC_PREFIX;
@@ -29,7 +30,8 @@ pub(crate) struct Tree {
     /// The directory that the first walk found at `root`.
     walked: Arc<OnceLock<Identity>>,
     detours: Arc<Detours>,
-    links: Arc<Links>,
+    /// The keys that walks have found to be symbolic links to files.
+    links: Arc<Mutex<HashSet<String>>>,
 }
 
 /// What a walk hands out.
@@ -139,7 +141,7 @@ impl Tree {
         &self.root
     }
 
-    fn path(&self, key: &str) -> PathBuf {
+    pub(super) fn path(&self, key: &str) -> PathBuf {
         match key {
             "" => self.root.clone(),
             key => self.root.join(key),
@@ -201,8 +203,8 @@ impl Tree {
         Ok(())
     }
 
-    /// A walk that only notes the symbolic links to files.
-    pub(super) fn find_links(&self, enter: &dyn Fn(&str) -> bool) -> io::Result<()> {
+    /// The keys of the symbolic links to files, in the directories that `enter` accepts.
+    pub(super) fn find_links(&self, enter: &dyn Fn(&str) -> bool) -> io::Result<Vec<String>> {
         let mut directories = vec![String::new()];
         while let Some(directory) = directories.pop() {
             let names = match self.names(&directory, false, &mut |_| true) {
@@ -212,48 +214,12 @@ impl Tree {
             };
             directories.extend(names.filter(|key| key.ends_with('/') && enter(key)));
         }
-        Ok(())
+        Ok(self.links.lock().iter().cloned().collect())
     }
 
     /// Whether a walk has found `key` to be a symbolic link.
     pub(super) fn was_link(&self, key: &str) -> bool {
-        self.links.has(key)
-    }
-
-    /// A symbolic link of this tree that leads to or through the entry `key` of `other`. It finds
-    /// only links that a walk has seen.
-    pub(super) async fn link_to(&self, other: &Self, key: &str) -> io::Result<Option<String>> {
-        if self.links.is_empty() {
-            return Ok(None);
-        }
-        let target = match other.stat(key).await {
-            Err(error) if is_absent(&error) => return Ok(None),
-            target => target?,
-        };
-        for link in self.links.to(target.ino) {
-            match self.depends_on(&link, other, key).await {
-                Ok(true) => return Ok(Some(link)),
-                Err(error) if !is_absent(&error) => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(None)
-    }
-
-    async fn depends_on(&self, link: &str, other: &Self, key: &str) -> io::Result<bool> {
-        let entry = || {
-            let path = other.path(key);
-            other.files.run(move |files| files.lstat(&path))
-        };
-        let (before, link) = (entry().await?, self.path(link));
-        let chain = self.files.run(move |files| files.follow(&link)).await?;
-        let after = entry().await?;
-        let path = other.path(key);
-        let parent = other.files.run(move |it| it.stat_parent(&path)).await?;
-        // A hard link in another directory is an entry of its own.
-        Ok(chain.iter().any(|(found, directory)| {
-            found.is_file_of(&before, &after) && (found.nlink == 1 || *directory == parent.ino)
-        }))
+        self.links.lock().contains(key)
     }
 
     /// The name of an attribute in which a gateway keeps a header that the file's content may need.
@@ -323,7 +289,7 @@ impl Tree {
                 match self.files.stat(&path.join(&name)) {
                     Ok(target) if target.is_file() => {
                         let key = format!("{directory}{text}");
-                        self.links.add(&key, target.ino);
+                        self.links.lock().insert(key.clone());
                         keys.push(key);
                     }
                     // A tree of links may have no end.
