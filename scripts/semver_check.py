@@ -229,9 +229,13 @@ def unresolved_paths(paths: list[str], artifacts: Path, scratch: Path) -> Iterat
     command += ["--error-format=json", "--cap-lints=allow", f"--out-dir={scratch}"]
     crates = {path.split("::")[0] for path in paths}
     for message in map(json.loads, artifacts.read_text().splitlines()):
-        if message["reason"] == "compiler-artifact" and message["target"]["name"] in crates:
-            file = Path(message["filenames"][0])
-            command += [f"--extern={message['target']['name']}={file}", f"-L{file.parent}"]
+        if message["reason"] != "compiler-artifact":
+            continue
+        # Cargo gives each crate a directory of its own.
+        file = Path(message["filenames"][0])
+        command.append(f"-Ldependency={file.parent}")
+        if message["target"]["name"] in crates:
+            command.append(f"--extern={message['target']['name']}={file}")
     ran = subprocess.run(command, capture_output=True, text=True, check=False)
     lines = {
         span["line_start"]

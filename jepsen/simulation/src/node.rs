@@ -103,7 +103,7 @@ impl Node {
     ) -> Result<v1::Response, Failed> {
         self.round().await?;
         let until = Instant::now() + Duration::from_millis(ask.wait_ms.into());
-        let stored = gather::store_for_copy(volume, 0, &ask, until).await?;
+        let stored = gather::store_for_copy(volume, &ask, until).await?;
         let answer = Some(Answer::Stored(stored));
         Ok(v1::Response {
             body: Some(v1::response::Body::Maintained(v1::Maintained { answer })),

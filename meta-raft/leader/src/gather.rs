@@ -46,10 +46,20 @@ async fn flushed(
 
 /// Like [`store_all`], before a tree or the volume is copied. A mount without a delegation in the
 /// tree is not asked if it holds nothing else back, and is not waited for if it is silent. The set of
-/// awaited mounts only shrinks, so later failures cost nothing. `by` is the session of `ask.keeper`.
+/// awaited mounts only shrinks, so later failures cost nothing.
 ///
 /// Errors: the records are damaged.
 pub async fn store_for_copy(
+    volume: &VolumeSessions,
+    ask: &v1::StoreAll,
+    until: Instant,
+) -> Result<v1::StoredAll, Corruption> {
+    store_for_copy_by(volume, 0, ask, until).await
+}
+
+/// As [`store_for_copy`]. `by` is the session of `ask.keeper`.
+#[doc(hidden)]
+pub async fn store_for_copy_by(
     volume: &VolumeSessions,
     by: u64,
     ask: &v1::StoreAll,

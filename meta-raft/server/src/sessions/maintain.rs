@@ -193,7 +193,7 @@ pub(super) async fn serve(
             let until = Instant::now() + wait;
             Answer::Stored(v1::StoredAll {
                 began_pause,
-                ..gather::store_for_copy(volume, session, &ask, until).await?
+                ..gather::store_for_copy_by(volume, session, &ask, until).await?
             })
         }
     };

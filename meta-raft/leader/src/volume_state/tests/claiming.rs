@@ -448,7 +448,7 @@ async fn work_on_a_tree_waits_only_for_dead_sessions_with_a_delegation_there() {
             below,
             ..Default::default()
         };
-        let stored = crate::gather::store_for_copy(&volume, 0, &ask, Instant::now()).await;
+        let stored = crate::gather::store_for_copy(&volume, &ask, Instant::now()).await;
         assert_eq!(stored.unwrap().sessions, awaited);
         let waits = volume
             .soft()
@@ -507,7 +507,7 @@ async fn a_copy_asks_only_the_live_sessions_that_may_hold_something_back_in_its_
                 below: top,
                 ..Default::default()
             };
-            let copy = crate::gather::store_for_copy(&volume, 0, &ask, Instant::now() + TIMEOUT);
+            let copy = crate::gather::store_for_copy(&volume, &ask, Instant::now() + TIMEOUT);
             let is_asked = |session: u64| {
                 let soft = volume.soft();
                 soft.grants.debts.requests.number(session, Request::Flush) == Some(call)
