@@ -512,6 +512,30 @@ fn a_removal_that_would_cost_the_majority_is_rejected() {
 }
 
 #[test]
+fn a_node_that_has_lost_its_disk_counts_for_no_majority() {
+    let mut cluster = Cluster::start();
+    let (leader, empty) = (cluster.leader(), cluster.follower());
+    cluster.kill_node(empty);
+    std::fs::remove_dir_all(&cluster.nodes[empty].data_dir).unwrap();
+    cluster.spawn_node(empty);
+    wait_for("the empty node", Duration::from_secs(30), || {
+        std::net::TcpStream::connect(cluster.nodes[empty].address()).ok()
+    });
+    let other = cluster.nodes[3 - leader - empty].id.to_string();
+    let removal = cluster.run(&["raft", "remove", &cluster.url_of(&[leader]), &other]);
+    removal.failure(1, "would have no majority");
+
+    // Nor can another node take its place while it is a member.
+    cluster.kill_node(empty);
+    fs::remove_dir_all(&cluster.nodes[empty].data_dir).unwrap();
+    cluster.nodes[empty].id = 9;
+    cluster.start_node(empty);
+    let (url, address) = (cluster.url_of(&[leader]), cluster.nodes[empty].address());
+    let addition = cluster.run(&["raft", "add", &url, "9", &address]);
+    addition.failure(1, "is still a member");
+}
+
+#[test]
 fn a_node_whose_write_ahead_log_was_deleted_does_not_start() {
     let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("vol", &[]);

@@ -261,3 +261,29 @@ fn the_leader_hands_over_when_it_is_told_to_and_when_it_stops() {
     mount.unmount();
     cluster.assert_replicas_equal("handover");
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn locks_outlast_a_lost_quorum_that_the_leader_survives() {
+    use nix::sys::signal::Signal;
+
+    let timeout = Duration::from_secs(10);
+    let mut cluster = Cluster::with_dirs(3, |_, _| None, &["--session-timeout", "10s"]);
+    cluster.format_file("patient", &[]);
+    let mount = cluster.mount("patient");
+    let mut job = File::create(mount.join("lock")).unwrap();
+    job.lock().unwrap();
+    let leader = cluster.leader();
+    let followers = [1, 2].map(|step| (leader + step) % 3);
+    followers.iter().for_each(|it| cluster.kill_node(*it));
+    // The outage outlasts the time after which the mount leaves the leader, and then the timeout.
+    std::thread::sleep(2 * timeout);
+    // The leader's next proposal must not be overtaken by the mount.
+    nix::sys::signal::kill(mount.worker(), Signal::SIGSTOP).unwrap();
+    cluster.start_node(followers[0]);
+    let config = ["config", &cluster.volume_url("patient"), "--capacity", "1G"];
+    cluster.run(&config).success();
+    nix::sys::signal::kill(mount.worker(), Signal::SIGCONT).unwrap();
+    job.write_all(b"result").unwrap();
+    job.sync_all().unwrap();
+}

@@ -32,6 +32,11 @@ pub trait Node: Send + Sync {
         self.linearizable()
     }
 
+    /// Whether a majority has lately confirmed this leader. Otherwise it cannot serve its clients.
+    fn has_quorum(&self) -> bool {
+        true
+    }
+
     /// How much longer the lease on the volume's fence marker lasts. `None`: it has no fence store.
     fn fence_left(&self, _volume: VolumeId) -> Option<Duration> {
         None

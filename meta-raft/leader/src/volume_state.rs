@@ -393,7 +393,7 @@ impl VolumeState {
         }
     }
 
-    /// This process stood still: whatever sessions said meanwhile was not read, so their silence begins anew.
+    /// This process stood still or had no quorum: sessions could not be heard meanwhile, so their silence begins anew.
     pub fn excuse(&mut self, now: Instant) {
         for (_, known) in self.sessions.iter_mut() {
             known.left = known.left.map(|_| now);

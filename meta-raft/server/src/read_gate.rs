@@ -21,6 +21,7 @@ use crate::proposer::forwarded;
 use crate::raft::Raft;
 use crate::raft::failures::why_stopped;
 use crate::raft::network::Peers;
+use crate::raft::quorum::is_acknowledged_within;
 use crate::raft::types::LogId;
 
 /// How long a poll waits for the round of other callers, who may have given up.
@@ -133,6 +134,11 @@ impl ReadGate {
                 rounds: Mutex::default(),
             }),
         }
+    }
+
+    /// Whether a quorum has confirmed this leader within the time that a round may take.
+    pub(crate) fn has_quorum(&self) -> bool {
+        is_acknowledged_within(&self.shared.raft, self.shared.round_max)
     }
 
     /// Counts rounds from now on; the first call wins.

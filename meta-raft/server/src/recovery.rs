@@ -18,7 +18,7 @@ use crate::config::CacheSizes;
 use crate::observer::Observers;
 use crate::raft::machine::StateMachine;
 use crate::raft::types::{Entry, LogData, LogId, Membership, RaftPeer, Vote};
-use crate::store::directory::StateDirectory;
+use crate::store::directory::{RECOVERY, StateDirectory};
 use crate::store::identity::Identity;
 use crate::store::{LogStore, OpenError, Seal, State, epoch_begin};
 
@@ -30,9 +30,6 @@ const EPOCHS_SKIPPED: u32 = 1;
 
 /// Entries read at once, in bytes of memory.
 const READ_BYTES: usize = 8 << 20;
-
-/// Below the data directory; the next start removes what a crash leaves there.
-const SCRATCH: &str = "recovery";
 
 /// Why nothing can be recovered from a directory. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +108,7 @@ impl Survivor {
         let identity = identity.ok_or_else(|| RecoveryError::NoNode(data_dir.to_owned()))?;
         let log = LogStore::open_sealed(data_dir, NodeId(identity.node), READ_BYTES, true, seal)?;
         let last = log.last().ok_or(RecoveryError::Unformed(identity.node))?;
-        let scratch = StateDirectory::new(data_dir).snapshot_path(SCRATCH);
+        let scratch = StateDirectory::new(data_dir).snapshot_path(RECOVERY);
         let state = beside(data_dir, &scratch, seal)?;
         // A node applies what others have committed before its own disk has it.
         let applied = state.applied().0;

@@ -129,6 +129,10 @@ impl Node for Context {
         })
     }
 
+    fn has_quorum(&self) -> bool {
+        self.gate.has_quorum()
+    }
+
     fn linearizable(&self) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(self.gate.linearizable())
     }

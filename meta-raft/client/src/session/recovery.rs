@@ -46,7 +46,7 @@ pub trait CommandRecorder: Send + Sync {
 }
 
 /// A command that changes nothing, and that every token with write access may send.
-fn nothing() -> Op {
+pub(super) fn nothing() -> Op {
     Op::SegmentsAllocate(v1::SegmentsAllocate::default())
 }
 

@@ -714,6 +714,15 @@ impl State {
                     || pending.caller.as_ref().is_some_and(|c| !c.is_closed())
             }
         });
+        for pending in self.pending.values_mut().filter(|it| it.given_up) {
+            // Its caller may have stored a newer object through another client since. The sequence
+            // is used up instead, so the put has taken effect by then or never will.
+            if let Body::Command(command) = &mut pending.body
+                && matches!(command.op, Some(Op::Put(_)))
+            {
+                command.op = Some(super::recovery::nothing());
+            }
+        }
         self.opens.attached();
         for &ino in hello_opens {
             if !self.opens.is_registered(ino) {

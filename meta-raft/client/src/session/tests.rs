@@ -372,6 +372,31 @@ async fn a_mutation_past_its_deadline_is_unknown_and_holds_its_sequence_until_an
 }
 
 #[tokio::test]
+async fn a_put_past_its_deadline_is_not_sent_again() {
+    let mut fake = fake().await;
+    let quick = SessionOptions {
+        op_deadline: Duration::from_millis(200),
+        ..options()
+    };
+    let session = attach(&[&fake], quick).await;
+    let mut line = fake.line().await;
+    let put = session.mutate(
+        v1::Caller::default(),
+        v1::command::Op::Put(v1::Put::default()),
+    );
+    let (lost, _) = tokio::join!(put, line.requests(1));
+    assert!(matches!(lost, Err(ClientError::Unknown { .. })), "{lost:?}");
+    drop(line);
+
+    let again = fake.line().await.requests(1).await.remove(0);
+    let again = command(&again);
+    assert_eq!(
+        (again.sequence, &again.op),
+        (1, &Some(super::recovery::nothing()))
+    );
+}
+
+#[tokio::test]
 async fn an_overdue_mutation_that_was_sent_is_never_taken_for_one_without_effect() {
     let mut fake = fake().await;
     let quick = SessionOptions {

@@ -31,6 +31,9 @@ pub(super) async fn run(leader: Arc<Leader>) {
         looked = Instant::now();
         if stalled {
             tracing::warn!("this process was stalled; session timeouts start again");
+        }
+        // Without a quorum, healthy clients leave this leader and cannot attach again.
+        if stalled || !leader.node.has_quorum() {
             for volume in leader.hub.volumes() {
                 volume.soft().excuse(looked);
             }

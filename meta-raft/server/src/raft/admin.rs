@@ -311,6 +311,14 @@ impl RaftAdmin {
             Some((_, true)) => return Ok(Joining::Votes),
             Some((_, false)) => {}
             None => {
+                // It would count against every quorum, and the new node would answer in its place.
+                if let Some(former) = self.members().iter().find(|it| it.address == address) {
+                    return Err(refused(format!(
+                        "node {} is still a member at {address}: remove it first with `heliofs \
+                         raft remove`",
+                        former.id
+                    )));
+                }
                 let peer = RaftPeer::new(address, store);
                 let learner = ChangeMembers::AddNodes(BTreeMap::from([(id.0, peer)]));
                 self.change_members(learner, true).await?;
@@ -441,11 +449,14 @@ impl RaftAdmin {
         Ok(())
     }
 
+    /// A node that has lost its disk, or has stopped, still reports its status, but stores no entry.
     async fn responds(&self, member: &Peer) -> bool {
-        member.id.0 == self.identity.node || {
-            let status = tokio::time::timeout(RESPONSE_TIMEOUT, self.ask(&member.address)).await;
-            matches!(status, Ok(Ok(it)) if it.node == member.id.0)
-        }
+        member.id.0 == self.identity.node
+            || {
+                let status =
+                    tokio::time::timeout(RESPONSE_TIMEOUT, self.ask(&member.address)).await;
+                matches!(status, Ok(Ok(it)) if it.node == member.id.0 && it.role != "unformed" && it.fatal.is_empty())
+            }
     }
 
     /// Hands the lead to another voter and waits until it has it.
@@ -567,16 +578,6 @@ impl RaftAdmin {
             authority: tls.as_ref().and_then(|it| it.issuer()).map(validity),
             ..v1::StatusResponse::default()
         }
-    }
-
-    /// Whether a quorum has acknowledged this node as its leader within the last `period`.
-    pub(crate) fn is_acknowledged_within(&self, period: Duration) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let acknowledged = metrics.last_quorum_acked.as_ref();
-        // The only voter is its own quorum and sends no heartbeats.
-        metrics.membership_config.voter_ids().eq([metrics.id])
-            || acknowledged.is_some_and(|at| at.elapsed() <= period)
     }
 
     /// Who votes, and where it is reached.

@@ -8,11 +8,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::tick::next_tick;
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::leadership::Leadership;
+use crate::raft::Raft;
 use crate::raft::admin::RaftAdmin;
 use crate::read_gate::ReadGate;
 
@@ -61,6 +64,16 @@ impl QuorumProbe {
     }
 }
 
+/// Whether a quorum has acknowledged this node as its leader within the last `period`.
+pub(crate) fn is_acknowledged_within(raft: &Raft, period: Duration) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let acknowledged = metrics.last_quorum_acked.as_ref();
+    // The only voter is its own quorum and sends no heartbeats.
+    metrics.membership_config.voter_ids().eq([metrics.id])
+        || acknowledged.is_some_and(|at| at.elapsed() <= period)
+}
+
 impl RaftAdmin {
     /// Why this node cannot count on a quorum; `None` if it can.
     pub(crate) fn quorum_problem(&self) -> Option<&'static str> {
@@ -73,7 +86,7 @@ impl RaftAdmin {
             );
         }
         // A new leader is ready as soon as it is acknowledged, without waiting for a probe.
-        if !self.is_acknowledged_within(grace) {
+        if !is_acknowledged_within(&self.raft, grace) {
             return Some("no quorum: a majority of the nodes does not respond to this leader");
         }
         let failing = self.quorum.0.lock().failing_as_leader;

@@ -14,6 +14,9 @@ const PREFIX: &str = "state-";
 const SNAPSHOT: &str = "snapshot-";
 const SHOWN: &str = "shown-";
 
+/// The name of the snapshot in which a recovery builds its state.
+pub(crate) const RECOVERY: &str = "recovery";
+
 /// Names the directories of states and snapshots below a node's data directory.
 #[derive(Clone, Debug)]
 pub struct StateDirectory {
@@ -108,13 +111,21 @@ impl StateDirectory {
             let Some(name) = name.to_str() else {
                 continue;
             };
-            let ours = name.starts_with(PREFIX) || name.starts_with(SNAPSHOT);
-            if ours && Some(name) != live.as_deref() && entry.file_type()?.is_dir() {
+            if is_own(name) && Some(name) != live.as_deref() && entry.file_type()?.is_dir() {
                 fs::remove_dir_all(entry.path())?;
             }
         }
         sync_directory(&self.data_dir)
     }
+}
+
+/// Whether a node gives this name to a state or a snapshot. Operators' copies have similar ones.
+fn is_own(name: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u64>().is_ok_and(|it| it.to_string() == text);
+    name.strip_prefix(PREFIX).is_some_and(is_number)
+        || name.strip_prefix(SNAPSHOT).is_some_and(|rest| {
+            rest == RECOVERY || is_number(rest.strip_prefix(SHOWN).unwrap_or(rest))
+        })
 }
 
 /// Makes a directory's files and the directory itself durable.
@@ -128,4 +139,30 @@ pub(crate) fn sync_tree(path: &Path) -> std::io::Result<()> {
         }
     }
     sync_directory(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cleaning_spares_the_live_state_and_the_copies_of_an_operator() {
+        let scratch = tempfile::tempdir().unwrap();
+        let kept = ["state-2", "state-1.bak", "snapshot-before-upgrade"];
+        let left = [
+            "state-1",
+            "snapshot-0",
+            "snapshot-shown-3",
+            "snapshot-recovery",
+        ];
+        for name in kept.iter().chain(&left) {
+            fs::create_dir(scratch.path().join(name)).unwrap();
+        }
+        StateDirectory::new(scratch.path()).clean(Some(2)).unwrap();
+        let exists = |name| scratch.path().join(name).exists();
+        assert_eq!(
+            (kept.map(exists), left.map(exists)),
+            ([true; 3], [false; 4])
+        );
+    }
 }

@@ -181,6 +181,10 @@ impl Served {
     async fn refresh(&self, uploaders: &Uploaders) -> Outcome {
         let site = self.site();
         let (region, found) = self.locate(&site).await?;
+        // A proxy has no session that would be told of new nodes.
+        if let Err(error) = region.cluster.find_peers().await {
+            tracing::debug!(%error, "cannot ask for the cluster's nodes");
+        }
         let access = self.access.reloaded();
         let wanted = resolve(&access, &found)?;
         let is_same_cluster = region.cluster.is(&site.region.cluster);
