@@ -185,6 +185,7 @@ impl Adapter {
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
+            let removed = fs.kernel_side().removing((parent.0, &name), removed);
             fs.kernel_side().by_path(&[parent.0], removed).await?;
             fs.kernel_side().removed(parent.0, &name);
             Ok(())
@@ -440,7 +441,12 @@ impl Filesystem for Adapter {
                 caller,
             );
             let directories = [parent.0, newparent.0];
-            fs.kernel_side().by_path(&directories, renamed).await
+            let renamed = fs.kernel_side().by_path(&directories, renamed);
+            if flags.contains(RenameFlags::RENAME_EXCHANGE) {
+                return renamed.await;
+            }
+            let replaced = (newparent.0, &newname[..]);
+            fs.kernel_side().removing(replaced, renamed).await
         });
     }
 
@@ -660,7 +666,11 @@ impl Filesystem for Adapter {
         // The kernel truncates only after a write that goes beyond its size.
         let with_o_direct = (flags.0 & libc::O_DIRECT != 0 && !is_mapped)
             .then(|| (file.clone(), self.fs.refresher().may_extend(ino.0, end)));
+        let mapped = is_mapped.then(|| file.clone());
         let answer = move |fs: &Fs, written: FsResult<u32>| {
+            if let (Some(file), Err(error)) = (mapped, written) {
+                fs.losses().page_failed(&file, error);
+            }
             if let Some((file, may_extend)) = with_o_direct {
                 file.note_direct_write(written.is_err() && may_extend);
             }

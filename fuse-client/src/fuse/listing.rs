@@ -11,7 +11,7 @@ use heliofs_vfs::errno::FsResult;
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::fs::dir::Listed;
 
-use super::reply::{GENERATION, Reply, errno, file_attr, file_type};
+use super::reply::{GENERATION, Reply, errno, file_attr, file_type, generation};
 
 /// A part of a listing.
 pub(super) struct DirPage {
@@ -108,7 +108,8 @@ pub(super) fn entries(mut reply: ReplyDirectoryPlus, directory: u64) -> impl Rep
                 }
                 let name = OsStr::from_bytes(&listed.name);
                 let attr = file_attr(&entry.attr);
-                if reply.add(listed.cookie, name, &lifetime, &attr, GENERATION) {
+                let generation = generation(fs, &entry.attr);
+                if reply.add(listed.cookie, name, &lifetime, &attr, generation) {
                     break;
                 }
                 coherence.kernel_given(listed.ino);

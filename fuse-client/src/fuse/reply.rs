@@ -14,8 +14,13 @@ use heliofs_vfs::fs::{Entry, Fs};
 
 use super::access_log;
 
-/// Inode numbers are never reused.
+/// The generation of everything but directories, because inode numbers are never reused.
 pub(super) const GENERATION: Generation = Generation(0);
+
+/// A removed directory can return with its number, and is then a new inode for the kernel.
+pub(super) fn generation(fs: &Fs, attr: &v1::Attr) -> Generation {
+    Generation(fs.coherence().kernel_generation(attr).into())
+}
 
 /// The `st_blksize` of regular files. C and Python size their buffers by it, and every write of a
 /// buffer is a FUSE request.
@@ -125,7 +130,8 @@ pub(super) fn entry(
 ) -> impl Reply<Entry> {
     move |fs, entry| match entry {
         Ok(entry) => with_lifetime(fs, &entry, Some((parent, &name)), to, |lifetime, attr| {
-            reply.entry_with_ttls(&lifetime.attr, &lifetime.name, attr, GENERATION);
+            let generation = generation(fs, &entry.attr);
+            reply.entry_with_ttls(&lifetime.attr, &lifetime.name, attr, generation);
         }),
         Err(error) => reply.error(errno(error)),
     }

@@ -32,7 +32,9 @@ impl Guard {
     /// `program` is called with `mount-guard`, the mount point and this process's id, and calls [`stand`]. It hears of the end of
     /// the calling thread, which has to live as long as the mount.
     pub fn start(program: &Path, mount_point: &Path) -> Option<Self> {
-        let child = Command::new(program)
+        let mut command = Command::new(program);
+        super::use_own_libraries(&mut command);
+        let child = command
             .arg0("heliofs")
             .arg("mount-guard")
             .arg(mount_point)

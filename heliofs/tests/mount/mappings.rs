@@ -29,8 +29,12 @@ def check(name):
 ";
 
 fn on_two_hosts(script: &str) {
+    with_options("flush-age=60s,upload-limit=1M", script);
+}
+
+fn with_options(options: &str, script: &str) {
     let cluster = without_expiry(1);
-    let here = Mount::of(&cluster, "vol", &["-o", "flush-age=60s,upload-limit=1M"]);
+    let here = Mount::of(&cluster, "vol", &["-o", options]);
     let there = cluster.mount("vol");
     let mut python = Command::new("python3");
     python.args(["-c", &format!("{PRELUDE}{script}")]);
@@ -335,4 +339,100 @@ assert open(f'{there}/index', 'rb').read(1) == bytes([2])
     python.args(["-c", SCRIPT]).arg(&here.path).arg(&there.path);
     python.args([here.worker().to_string(), libc::SYS_recvfrom.to_string()]);
     assert!(python.status().unwrap().success());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_open_that_truncates_discards_the_changes_of_a_mapping() {
+    on_two_hosts(
+        "
+import mmap
+with open('file', 'wb') as file:
+    file.write(bytes(40000))
+file = open('file', 'r+b')
+pages = mmap.mmap(file.fileno(), 0)
+with open(f'{there}/file', 'r+b') as theirs:
+    theirs.write(b'zz')
+os.stat('file')
+pages[:] = b'D' * 40000
+with open('file', 'wb') as again:
+    again.write(b'new')
+pages.close()
+file.close()
+for place in here, there:
+    assert open(f'{place}/file', 'rb').read() == b'new', place
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mapped_page_that_is_rejected_blocks_its_file() {
+    with_options(
+        "buffer-size=32M",
+        "
+import errno, json, mmap, subprocess
+heliofs = lambda *words: subprocess.check_output([os.environ['HELIOFS'], *words])
+os.mkdir('team')
+heliofs('quota', 'set', 'team', '--capacity', '1M')
+file = open('team/out', 'w+b')
+file.truncate(64 << 20)
+pages = mmap.mmap(file.fileno(), 0)
+for start in range(0, len(pages), 1 << 20):
+    pages[start : start + (1 << 20)] = b'x' * (1 << 20)
+    try:
+        pages.flush()
+    except OSError as error:
+        assert error.errno in (errno.EDQUOT, errno.EIO), error
+    losses = json.loads(heliofs('losses', '.', '--json'))['losses']
+    if losses:
+        break
+assert [(it['path'], it['reason'], it['blocked']) for it in losses] == [('/team/out', 'no_space', True)]
+os.unlink('team/out')
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root, FUSE and Linux 6.18"]
+fn an_unmount_names_mapped_data_that_does_not_fit() {
+    on_two_hosts(
+        "
+import subprocess
+heliofs = lambda *words: subprocess.run([os.environ['HELIOFS'], *words], capture_output=True, text=True)
+os.mkdir('team')
+assert heliofs('quota', 'set', 'team', '--capacity', '128K').returncode == 0
+unmap(write_mapped('team/out'))
+os.chdir('/')
+said = heliofs('umount', here, '--timeout', '3s')
+assert said.returncode == 1 and 'team/out' in said.stderr, said
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mapping_reaches_what_another_host_has_appended() {
+    on_two_hosts(
+        "
+import time
+with open('file', 'wb') as file:
+    file.write(bytes(100))
+fd = os.open('file', os.O_RDWR)
+pages = libc.mmap(None, ctypes.c_size_t(4096), 3, 1, fd, ctypes.c_long(0))
+with open(f'{there}/file', 'ab') as theirs:
+    theirs.write(b'x' * 2900)
+def cached_size():
+    found = ctypes.create_string_buffer(256)
+    assert libc.statx(fd, b'', 0x1000 | 0x4000, 0x200, found) == 0  # EMPTY_PATH, DONT_SYNC, SIZE
+    return int.from_bytes(found[40:48], sys.byteorder)
+deadline = time.time() + 60
+while cached_size() != 3000:
+    assert time.time() < deadline
+    time.sleep(0.01)
+pages[2000] = b'!'
+assert libc.msync(pages, ctypes.c_size_t(4096), 4) == 0
+assert open(f'{there}/file', 'rb').read()[1999:2002] == b'x!x'
+",
+    );
 }

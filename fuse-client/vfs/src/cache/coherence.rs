@@ -25,6 +25,7 @@
 mod bind_mounts;
 mod dentries;
 mod followed;
+mod generations;
 mod pins;
 pub(crate) mod refills;
 mod removed;
@@ -385,6 +386,16 @@ impl Coherence {
         told.now.attrs.remove(&ino);
         drop(told);
         self.dentries.removed.release(ino);
+        self.dentries.generations.forget(ino);
+    }
+
+    /// The generation for a reply that gives the kernel this inode.
+    #[doc(hidden)]
+    pub fn kernel_generation(&self, attr: &v1::Attr) -> u32 {
+        if attr.kind() != v1::FileKind::Directory {
+            return 0;
+        }
+        self.dentries.generations.give(attr.ino)
     }
 
     /// Whether `holds` is known to be true of each user and group that the kernel may have taken for

@@ -81,6 +81,22 @@ impl KernelSide<'_> {
         self.0.kernel.send_back(thread, ino, None);
     }
 
+    /// Runs a call that removes or replaces what the kernel has found under `name`.
+    pub async fn removing(
+        self,
+        name: (u64, &[u8]),
+        call: impl Future<Output = FsResult<()>>,
+    ) -> FsResult<()> {
+        let coherence = self.0.coherence();
+        let directory = coherence.dentries.lock().directory_at(name);
+        call.await?;
+        if let Some(ino) = directory {
+            let generations = &coherence.dentries.generations;
+            generations.removed(ino, &coherence.log());
+        }
+        Ok(())
+    }
+
     /// Records that the kernel has removed `name` from `parent`.
     pub fn removed(self, parent: u64, name: &[u8]) {
         self.0.coherence().dentries.lock().remove((parent, name));

@@ -35,6 +35,11 @@ impl Kernel {
         }
         let is_first = self.cx.coherence.inodes.get(ino).is_none();
         let opened = self.open(ino, how, caller).await?;
+        let emptied = self.cx.coherence.inodes.get(ino).filter(|_| how.truncate);
+        let _truncation = emptied.map(|inode| {
+            inode.state().mapping.truncations += 1;
+            scopeguard::guard(inode, |inode| inode.state().mapping.truncations -= 1)
+        });
         // Only the first open gets the delegation, unless another host has the file open.
         if is_first && how.write && !self.cx.holds_write_lease(ino) {
             self.cx.coherence.views.of(ino).is_contended = true;

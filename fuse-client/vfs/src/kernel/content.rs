@@ -100,6 +100,10 @@ impl Kernel {
             if let Some(error) = state.data.health.lost().or(file.lost_lock()) {
                 return Err(error);
             }
+            if how.uid.is_none() && state.mapping.truncations > 0 {
+                // The page is of the former content, and would undo the truncation.
+                return Ok(Some(length));
+            }
             if state.is_writing_through && !is_through {
                 return Ok(None);
             }
@@ -249,7 +253,10 @@ impl Kernel {
             }
             let deadline = hope.0 + ROOM_WAIT;
             let waited = cancel::point(tokio::time::timeout_at(deadline.into(), freed)).await?;
-            if waited.is_err() && progress() <= hope.1 {
+            if waited.is_err() && how.uid.is_none() {
+                // The kernel would drop a mapped page that has failed, so that one keeps waiting.
+                hope.0 = Instant::now();
+            } else if waited.is_err() && progress() <= hope.1 {
                 self.cx.log_of(inode.ino, |path| {
                     tracing::error!(
                         path,

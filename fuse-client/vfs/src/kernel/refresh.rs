@@ -237,6 +237,12 @@ impl Refresher {
                 }) {
                     self.clone().refresh(ino).await?;
                 }
+                // A page fault asks for no size, and the kernel cuts a mapped page off at its own.
+                if (coherence.views.get(ino))
+                    .is_some_and(|it| it.has_writer(Writer::Mappable) && attr.size > it.most())
+                {
+                    self.raise_size(ino).await?;
+                }
                 FsResult::Ok(())
             };
             if let Err(error) = followed.await {

@@ -227,6 +227,10 @@ impl HandOff<'_> {
         for attr in &snapshot.nameless {
             coherence.nameless.remember(*attr);
         }
+        for saved in &snapshot.generations {
+            let generations = &coherence.dentries.generations;
+            generations.restore(*saved, &coherence.log());
+        }
         if snapshot.has_reservations && !snapshot.needs_recovery {
             self.return_reservations();
         }

@@ -35,7 +35,9 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use self::record::Envelope;
-pub(crate) use self::record::{LockOwner, OpenFile, Opener, Record, SavedLoss, Uncreated};
+pub(crate) use self::record::{
+    LockOwner, OpenFile, Opener, Record, SavedGeneration, SavedLoss, Uncreated,
+};
 
 /// It changes with the layout.
 const MAGIC: u64 = u64::from_be_bytes(*b"HELIOL01");

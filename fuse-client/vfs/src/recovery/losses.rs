@@ -100,6 +100,34 @@ impl<'a> Losses<'a> {
         }
     }
 
+    /// The write of a mapped page has failed, and the kernel will not offer it again.
+    pub fn page_failed(self, file: &FileHandle, errno: Errno) {
+        let ino = file.inode.ino;
+        if file.lost_lock().is_some() {
+            return self.page_rejected(ino);
+        }
+        if self.ledger.get(ino).and_then(Loss::rejection).is_some() {
+            return;
+        }
+        let (cause, errno) = match errno {
+            Errno::NOSPC | Errno::DQUOT => (Cause::NoSpace, errno),
+            _ => (Cause::Unknown, Errno::IO),
+        };
+        let flags = [Flag::Use, Flag::Publish, Flag::List];
+        self.ledger.record(ino, Loss::new(cause, errno, &flags));
+        if cause == Cause::NoSpace {
+            self.fs.cx.metrics.lost_data(cause);
+        }
+        self.fs.cx.log_of(ino, move |path| {
+            let reason = cause.label();
+            tracing::error!(
+                path,
+                reason,
+                "changes of a mapping are lost; see `heliofs losses`"
+            );
+        });
+    }
+
     /// Comes before a read.
     pub(crate) fn check_read(self, ino: u64) -> FsResult<()> {
         let loss = self.ledger.get(ino).filter(|loss| loss.has(Flag::Use));

@@ -298,7 +298,7 @@ impl Data {
         let mut failed = self.flush_files(self.all_dirty()).await;
         // Their programs have been told, and nothing but free space would end a wait for them.
         let dirty = self.dirty.lock();
-        failed.retain(|ino| !dirty.get(ino).is_some_and(|it| it.state().is_abandoned()));
+        failed.retain(|ino| !dirty.get(ino).is_some_and(|it| it.state().is_given_up()));
         failed
     }
 

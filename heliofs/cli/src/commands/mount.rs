@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures::future::join_all;
 use heliofs_admin::backup::time;
-use heliofs_sdk::internal::mount_options::Settings;
+use heliofs_sdk::internal::mount_options::{Settings, direct_path};
 use meta_client::url::show_list;
 use meta_client::{ClusterError, MetaUrl, Region};
 use serde_json::json;
@@ -306,7 +306,7 @@ fn show_urls(targets: &[Target]) -> String {
 }
 
 fn absolute(path: PathBuf) -> Outcome<PathBuf> {
-    std::path::absolute(&path).while_(format_args!("resolve {}", path.display()))
+    direct_path(&path).while_(format_args!("resolve {}", path.display()))
 }
 
 /// The clouds' variables that name files, for a process that leaves the working directory.

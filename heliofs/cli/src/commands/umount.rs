@@ -120,6 +120,14 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
             markers.push(Marker::leave(note)?);
         }
     }
+    if notes.is_empty() && is_last && !options.force && !options.lazy {
+        // Only the socket of another user's mount may be used, so nobody waits for its end.
+        match mounts::of_other_users().iter().find(|note| serves(note)) {
+            Some(note) => _ = store(note, options, json)?,
+            None if json => {}
+            None => output::note("cannot find the mount's process, so nothing is flushed first"),
+        }
+    }
     if is_mounted || notes.is_empty() {
         unmount(&mount_point, options)?;
     }

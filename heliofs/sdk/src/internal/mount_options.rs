@@ -11,6 +11,6 @@ mod table;
 mod values;
 
 pub use self::definition::{Change, Definition, Group, Kind};
-pub use self::given::{Given, Scope, Settings};
+pub use self::given::{Given, Scope, Settings, direct_path};
 pub use self::list::{Item, split};
 pub use self::table::{TABLE, definitions};

@@ -432,3 +432,17 @@ fn a_restarted_worker_stores_nothing_at_an_address_that_leads_to_another_bucket(
     assert!(stored.is_err());
     assert_eq!(fs::read_dir(other).unwrap().count(), 0);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_new_worker_looks_for_no_library_on_its_mount() {
+    let cluster = cluster();
+    // The mount point is the argument after the address.
+    let wrapper = ["sh", "-c", r#"LD_LIBRARY_PATH="$3/lib" exec "$0" "$@""#];
+    let mount = Mount::wrapped(&wrapper, &cluster, VOLUME, &[]);
+    let environment = fs::read(format!("/proc/{}/environ", mount.worker())).unwrap();
+    let library = format!("{}/lib", mount.path.display());
+    assert!(!String::from_utf8_lossy(&environment).contains(&library));
+    mount.crash_worker();
+    append(&mount.join("after")).unwrap();
+}

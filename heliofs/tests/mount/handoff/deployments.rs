@@ -238,6 +238,25 @@ export -f worker
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn root_unmounts_the_mount_of_a_user_only_after_its_flush() {
+    const SCRIPT: &str = r#"
+as() { setpriv --reuid 1001 --regid 1001 --clear-groups env HOME=$PWD/1001 XDG_RUNTIME_DIR=/run/user/1001 "$@"; }
+echo "user:x:1001:1001::/:/bin/false" | cat /etc/passwd - >passwd
+mount --bind passwd /etc/passwd
+install -d -o 1001 -m 700 1001 1001/mnt /run/user/1001
+install -o 1001 -m 600 token 1001/token && chown -R 1001 bucket && chmod 755 /run/user
+as bin/heliofs mount -d "$URL" 1001/mnt --token-file 1001/token --deferred
+chmod -R a-w bucket
+as dd if=/dev/urandom of=1001/mnt/file bs=1M count=1
+(bin/heliofs umount 1001/mnt --timeout 1s 2>&1 || true) | tee /dev/stderr | grep 'stays mounted'
+chmod -R u+w bucket
+as bin/heliofs umount 1001/mnt
+"#;
+    run_isolated(&cluster(), SCRIPT);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn only_root_and_its_owner_upgrade_the_background_mount_of_a_user() {
     const SCRIPT: &str = r#"
 as() { setpriv --reuid $1 --regid $1 --clear-groups env HOME=$PWD/$1 XDG_RUNTIME_DIR=/run/user/$1 "${@:2}"; }

@@ -129,6 +129,12 @@ impl Dentries {
         (!dentry.is_directory).then_some(dentry.ino)
     }
 
+    /// What the kernel has found under this name, if that is a directory.
+    pub(crate) fn directory_at(&mut self, (parent, name): Name<'_>) -> Option<u64> {
+        let dentry = self.known(parent)?.entries.get(name)?;
+        dentry.is_directory.then_some(dentry.ino)
+    }
+
     /// The directories in which the kernel knows a name of the inode.
     pub(crate) fn parents(&self, ino: u64) -> Vec<u64> {
         let names = self.0.get(&ino).into_iter().flat_map(|node| &node.names);

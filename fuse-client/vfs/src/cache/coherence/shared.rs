@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
 use super::dentries::{Dentries, Name};
+use super::generations::Generations;
 use super::pins::Pins;
 use super::removed::RemovedFiles;
 
@@ -20,6 +21,7 @@ const DROP_WAIT: Duration = Duration::from_millis(250);
 pub(crate) struct SharedDentries {
     dentries: Mutex<Dentries>,
     pub(super) notified: Notify,
+    pub(crate) generations: Generations,
     pub(crate) pins: Pins,
     pub(crate) removed: RemovedFiles,
 }

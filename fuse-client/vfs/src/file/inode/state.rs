@@ -62,6 +62,8 @@ pub(crate) struct Mapping {
     pub(crate) collectors: u32,
     /// Such a page has made the file dirty, and its reply is yet to wait for a new modification time.
     pub(crate) must_touch: bool,
+    /// The opens that have emptied the file. The kernel drops its pages only after their reply.
+    pub(crate) truncations: u32,
 }
 
 impl Mapping {
@@ -121,6 +123,12 @@ impl FileState {
     /// Whether the data is rejected and no program has the file open to try again.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.handles == 0 && self.data.is_rejected()
+    }
+
+    /// Whether abandoned data may go without a word. No call has failed for mapped pages that came
+    /// after the last `close`.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.is_abandoned() && (!self.mapping.has_data || self.data.health.has_failed_a_program())
     }
 
     /// Shows what is not committed yet in attributes that the server gave.

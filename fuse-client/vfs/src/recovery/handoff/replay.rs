@@ -53,6 +53,7 @@ impl Replay {
                 Record::Operation(logged) => operations.push(logged),
                 Record::LostName(name) => snapshot.gaps.push(name),
                 Record::Uncreated(inode) => snapshot.uncreated.push(inode),
+                Record::Generation(saved) => snapshot.generations.push(saved),
             }
         }
         for run in runs {

@@ -8,7 +8,7 @@ use heliofs_proto::v1;
 
 use crate::recovery::ledger::{Flag, Loss, LostName};
 use crate::recovery::log::operations::Backlog;
-use crate::recovery::log::{OpenFile, SavedLoss, Uncreated};
+use crate::recovery::log::{OpenFile, SavedGeneration, SavedLoss, Uncreated};
 
 /// What the kernel still refers to, and the errors that programs have yet to get.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -49,6 +49,8 @@ pub struct Snapshot {
     /// The files that stay open until it has taken over their data.
     #[prost(uint64, repeated, tag = "21")]
     pub(crate) kept_open: Vec<u64>,
+    #[prost(message, repeated, tag = "23")]
+    pub(crate) generations: Vec<SavedGeneration>,
 }
 
 /// An inode that is open, or whose data was lost.

@@ -18,7 +18,7 @@ pub(super) struct Envelope {
     pub(super) id: u64,
     #[prost(uint64, tag = "2")]
     pub(super) version: u64,
-    #[prost(oneof = "Record", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "Record", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub(super) record: Option<Record>,
 }
 
@@ -28,7 +28,7 @@ impl Envelope {
     /// one that the reader knows.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.encoded_len() + 2);
-        if matches!(self.record, Some(Record::Commit(_))) {
+        if matches!(self.record, Some(Record::Commit(_) | Record::Generation(_))) {
             Record::Run(Run::default()).encode(&mut bytes);
         }
         self.encode(&mut bytes).expect("a vector grows");
@@ -69,6 +69,17 @@ pub(crate) enum Record {
     /// A commit that runs refer to. Every client has these.
     #[prost(message, tag = "14")]
     Commit(Commit),
+    #[prost(message, tag = "15")]
+    Generation(SavedGeneration),
+}
+
+/// The generation of a directory that the kernel has seen removed.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct SavedGeneration {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ino: u64,
+    #[prost(uint32, tag = "2")]
+    pub(crate) number: u32,
 }
 
 /// A file handle of the kernel.

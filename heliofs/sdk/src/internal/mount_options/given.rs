@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use super::list::Setting;
@@ -147,7 +147,7 @@ impl Given {
         let flag = |(option, value): (&Definition, &OsString)| -> Result<OsString> {
             let value = match option.kind {
                 Kind::Switch(_) => return Ok(format!("--{}", option.name).into()),
-                Kind::Path(_) => std::path::absolute(value)
+                Kind::Path(_) => direct_path(Path::new(value))
                     .while_(format_args!("resolve {}", value.display()))?
                     .into_os_string(),
                 Kind::Value(_) | Kind::Secret(_) => value.clone(),
@@ -159,4 +159,17 @@ impl Given {
         let public = self.values().filter(|(option, _)| !option.is_private);
         public.map(flag).collect()
     }
+}
+
+/// The absolute path without `..`. A path that leaves the mount point by it would lead through the
+/// mount, which nobody serves while a worker starts.
+pub fn direct_path(path: &Path) -> std::io::Result<PathBuf> {
+    let mut direct = PathBuf::new();
+    for component in std::path::absolute(path)?.components() {
+        direct.push(component);
+        if component == Component::ParentDir && direct.exists() {
+            direct = direct.canonicalize()?;
+        }
+    }
+    Ok(direct)
 }

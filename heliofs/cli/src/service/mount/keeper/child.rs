@@ -79,7 +79,9 @@ impl Child {
         // No other thread of a keeper starts processes, so only this one inherits it.
         fcntl(&theirs, FcntlArg::F_SETFD(FdFlag::empty()))?;
         let link = Link::new(ours.into())?;
-        let process = tokio::process::Command::new(executable)
+        let mut command = tokio::process::Command::new(executable);
+        fuse_client::mount::use_own_libraries(command.as_std_mut());
+        let process = command
             .arg0("heliofs")
             .arg("mount-worker")
             .arg(label)
