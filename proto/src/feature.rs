@@ -66,7 +66,7 @@ features! {
     18 SharedFiles "Snapshots that [share unchanged files](volumes.md#snapshots-and-clones)"
     18 OwnerChecks "A `chmod` that fails if another host has just changed the owner"
     18 MirrorHolds "Holds of dumps at a mirror that outlast a reload"
-    18 LastingTrash "A trash that outlasts `chown`, `rm` and the inode limit"
+    18 LastingTrash "A trash that outlasts `chown`, `chmod`, `rm` and the inode limit"
 }
 
 impl VolumeSettings {

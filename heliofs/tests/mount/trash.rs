@@ -452,3 +452,76 @@ fn a_program_that_empties_the_whole_mount_spares_the_trash() {
         mount.unmount();
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_directory_that_was_in_use_is_usable_after_its_return() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("tidy", &["--trash-days", "1"]);
+    let (mount, url) = (cluster.mount("tidy"), cluster.volume_url("tidy"));
+    let project = mount.join("project");
+    fs::create_dir_all(project.join("src")).unwrap();
+    fs::write(project.join("src/main"), "code").unwrap();
+    let mut in_use = Vec::new();
+    for changes_workers in [false, true] {
+        in_use.push(fs::File::open(project.join("src")).unwrap());
+        fs::remove_dir_all(&project).unwrap();
+        if changes_workers {
+            mount.crash_worker();
+        }
+        let put_back = ["restore", &url, "/project", "--put-back"];
+        cluster.run(&put_back).success();
+        assert_eq!(names(&project), ["src"]);
+        let restored = fs::File::open(project.join("src")).unwrap();
+        if changes_workers {
+            super::handoff::upgrade(&mount, &[]);
+        }
+        assert_eq!(names(&project.join("src")), ["main"]);
+        restored.metadata().unwrap();
+    }
+    fs::write(project.join("src/new"), "more").unwrap();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn recursive_changes_of_permissions_leave_the_trash_private() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("tidy", &["--trash-days", "1"]);
+    let mount = cluster.mount("tidy");
+    fs::write(mount.join("secret"), "private").unwrap();
+    fs::remove_file(mount.join("secret")).unwrap();
+    for [program, change] in [["chmod", "a+rX"], ["setfacl", "-mu:1000:rX"]] {
+        let mut command = std::process::Command::new(program);
+        let ran = support::cluster::run(command.args(["-R", change]).arg(&mount.path));
+        assert!(ran.err.contains(".trash"), "{ran:?}");
+        assert_eq!(
+            fs::metadata(mount.join(".trash")).unwrap().mode() & 0o077,
+            0
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn private_files_do_not_return_into_the_directory_of_another_user() {
+    use std::os::unix::fs::{DirBuilderExt, chown};
+
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("tidy", &["--trash-days", "1"]);
+    let (mount, url) = (cluster.mount("tidy"), cluster.volume_url("tidy"));
+    let results = mount.join("results");
+    let make = |uid| {
+        fs::DirBuilder::new().mode(0o700).create(&results).unwrap();
+        chown(&results, Some(uid), None).unwrap();
+    };
+    make(1000);
+    fs::write(results.join("secret"), "mine").unwrap();
+    fs::remove_dir_all(&results).unwrap();
+    make(1001);
+    let put_back = ["restore", &url, "/results", "--put-back"];
+    cluster.run(&put_back).failure(1, "could not be restored");
+    assert!(names(&results).is_empty());
+    chown(&results, Some(1000), None).unwrap();
+    cluster.run(&put_back).success();
+    assert_eq!(names(&results), ["secret"]);
+}

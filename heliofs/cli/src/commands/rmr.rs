@@ -1,12 +1,14 @@
 //! `heliofs rmr`: removes whole trees with one request each.
 
+use std::path::Path;
+
 use clap::Args;
 use heliofs_admin::volume::rmr::{self, Removed};
 
 use crate::locate::connect::Access;
 use crate::locate::paths::places;
 use crate::locate::resolve::Intent;
-use crate::show::failure::Outcome;
+use crate::show::failure::{Failure, Outcome};
 use crate::volume::print_result;
 
 /// What to remove.
@@ -20,6 +22,15 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
+    // Some shells expand `.*` to this, and a path in a mount no longer shows it once it is resolved.
+    if let Some(path) = options
+        .paths
+        .iter()
+        .find(|it| Path::new(it).ends_with(".."))
+    {
+        return Err(Failure::usage(format!("{path} ends in `..`"))
+            .hint("nothing was removed; write the name of the directory that you want to remove"));
+    }
     let mut all = Removed::default();
     for (target, places) in places(&options.access, &options.paths, Intent::Remove)? {
         all.removed

@@ -84,6 +84,11 @@ fn a_path_through_a_link_or_a_missing_directory_removes_nothing() {
     ] {
         assert_fails(run(&site, &format!("rmr @ {path}")), code, message);
     }
+    let hidden = format!(
+        "rmr {0}/. {0}/..",
+        site.whole.join("project/build").display()
+    );
+    assert_fails(run(&site, &hidden), 2, "ends in `..`");
     run(&site, "rmr @ /project/./alias/").success();
     run(&site, "info @ /project/data /project/build/data").success();
 }

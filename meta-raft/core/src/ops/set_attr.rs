@@ -20,11 +20,8 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
         txn.changeable(&inode)?;
     }
     txn.check_owner(&inode, op.as_owner)?;
-    if let Some(uid) = op.uid
-        && inode.parent == Ino::ROOT
-        && inode.is_directory()
-    {
-        super::trash::protect_owner(txn, ino, uid)?;
+    if op.uid.is_some_and(|uid| uid != 0) || op.mode.is_some_and(|mode| mode & 0o077 != 0) {
+        super::trash::keep_private(txn, ino, &inode)?;
     }
     change(txn, ino, &mut inode, op)?;
     txn.put_inode(ino, &inode)?;

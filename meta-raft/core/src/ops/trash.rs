@@ -47,9 +47,15 @@ pub(crate) fn protect<V: View>(txn: &mut Txn<V>, parent: Ino, name: &[u8]) -> Op
     Ok(())
 }
 
-/// Rejects giving the trash to the user `uid`, as `chown -R` would. It [`keeps`] nothing then.
-pub(crate) fn protect_owner<V: View>(txn: &mut Txn<V>, ino: Ino, uid: u32) -> OpResult<()> {
-    if uid != 0
+/// Rejects a change that admits other users than root, as `chown -R` or `chmod -R` would, if `ino`
+/// is the trash. It has files of private directories, and [`keeps`] nothing with another owner.
+pub(crate) fn keep_private<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    inode: &InodeRecord,
+) -> OpResult<()> {
+    if inode.parent == Ino::ROOT
+        && inode.is_directory()
         && txn.has(Feature::LastingTrash)
         && txn.settings()?.trash_days > 0
         && txn.entry(Ino::ROOT, NAME)?.is_some_and(|it| it.ino == ino)

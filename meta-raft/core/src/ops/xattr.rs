@@ -27,6 +27,7 @@ pub(crate) fn set<V: View>(txn: &mut Txn<V>, op: &v1::SetXattr) -> OpResult {
         return Err(FsError::TooBig.into());
     }
     if is_acl(&op.name) {
+        super::trash::keep_private(txn, ino, &inode)?;
         set_acl(txn, ino, &mut inode, op)?;
     } else {
         let exists = txn.exists(&keys::xattr(txn.volume, ino, &op.name))?;

@@ -175,7 +175,14 @@ impl Planner<'_> {
         match there.await {
             // What was in it goes there.
             Ok((attr, _)) if attr.kind() == FileKind::Directory && !removal.is_full => {
-                Ok(Ok(attr.ino))
+                match self.session.get_attr(Ino(removal.ino)).await {
+                    Ok((removed, _)) if admits_more(&attr, &removed) => Ok(Err(Stays::Stuck(
+                        "a directory of that name exists again, and admits more users".to_owned(),
+                    ))),
+                    Ok(_) => Ok(Ok(attr.ino)),
+                    Err(ClientError::Verdict(verdict)) => Ok(Err(Stays::by(verdict))),
+                    Err(error) => Err(error.into()),
+                }
             }
             Ok(_) => Ok(Err(Stays::by(FsError::Exists))),
             Err(ClientError::Verdict(FsError::NotFound)) => {
@@ -294,6 +301,15 @@ impl Planner<'_> {
         plan.stays.sort_by_key(|(at, _)| *at);
         plan
     }
+}
+
+/// Whether the `existing` directory lets somebody pass whom the `removed` one kept out.
+fn admits_more(existing: &v1::Attr, removed: &v1::Attr) -> bool {
+    let admits_group = |attr: &v1::Attr| (attr.mode & 0o010 != 0).then_some(attr.gid);
+    removed.mode & 0o001 == 0
+        && (existing.mode & 0o001 != 0
+            || ![0, removed.uid].contains(&existing.uid)
+            || admits_group(existing).is_some_and(|gid| admits_group(removed) != Some(gid)))
 }
 
 /// What has a name now.

@@ -113,7 +113,8 @@ impl Choice {
         if self.paths.is_empty() {
             return Vec::new();
         }
-        let whole = chosen.iter().filter(|at| removals[**at].is_full);
+        let is_whole = |removal: &Removal| removal.is_full && !removal.was_refilled;
+        let whole = chosen.iter().filter(|at| is_whole(&removals[**at]));
         let trees: HashMap<&Path, usize> = whole
             .filter_map(|at| Some((Path::new(paths[*at].as_ref()?), *at)))
             .collect();
@@ -200,6 +201,22 @@ mod tests {
         paths.push(None);
         let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
         Choice::parse(&words).unwrap().choose(&removals, &paths)
+    }
+
+    #[test]
+    fn a_directory_that_an_interrupted_restore_has_filled_gets_the_rest_of_its_files() {
+        for was_refilled in [false, true] {
+            let tree = Removal {
+                is_full: true,
+                was_refilled,
+                ..removal("2026-11-22-07", 2, 13, "a")
+            };
+            let removals = [removal("2026-11-22-07", 1, 12, "doc"), tree];
+            let paths = ["/a/doc", "/a"].map(|it| Some(it.to_owned()));
+            let choice = Choice::parse(&["/a".to_owned()]).unwrap();
+            let left = choice.take_earlier(&mut vec![0, 1], &removals, &paths);
+            assert_eq!(left.is_empty(), was_refilled);
+        }
     }
 
     #[test]

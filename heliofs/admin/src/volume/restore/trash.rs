@@ -39,6 +39,8 @@ pub(super) struct Removal {
     pub(super) written: Option<i64>,
     /// A directory that was removed with all that was in it.
     pub(super) is_full: bool,
+    /// Its last change was of its entries and not its removal, as after an interrupted restore.
+    pub(super) was_refilled: bool,
     /// The file had other names, and only this one was removed: nothing of it lies here.
     pub(super) is_link: bool,
 }
@@ -175,6 +177,7 @@ fn kept(hour: &v1::DirEntry, entry: &v1::DirEntry) -> Option<Removal> {
         time: attr.map(|attr| attr.ctime),
         written: attr.map(|attr| attr.mtime.max(attr.btime)),
         is_full: entry.kind() == FileKind::Directory && attr.is_none_or(|attr| attr.size > 0),
+        was_refilled: attr.is_some_and(|attr| attr.mtime == attr.ctime),
         is_link: false,
     })
 }
@@ -219,6 +222,7 @@ fn complete(removals: &mut Vec<Removal>, hour: &v1::DirEntry, notes: &[(v1::DirE
                 time: noted.attr.as_ref().map(|attr| attr.btime),
                 written: None,
                 is_full: false,
+                was_refilled: false,
                 is_link: true,
             });
         }
@@ -286,6 +290,7 @@ pub(super) mod tests {
             time: None,
             written: None,
             is_full: false,
+            was_refilled: false,
             is_link: false,
         }
     }
