@@ -13,6 +13,7 @@ pub(crate) mod emulators;
 mod faults;
 mod habits;
 mod minimal_container;
+mod moves;
 mod permissions;
 mod privacy;
 mod probe;

@@ -47,6 +47,8 @@ pub(super) struct Remote {
     pub(super) place: S3Place,
     /// Set if the service is S3.
     pub(super) s3: Option<s3::Signed>,
+    /// An upload gets its attributes when it is completed, and not when it begins.
+    pub(super) describes_at_end: bool,
 }
 
 impl Remote {
@@ -62,6 +64,7 @@ impl Remote {
                 host_style: false,
             },
             s3: None,
+            describes_at_end: false,
         }
     }
 }
@@ -76,7 +79,7 @@ pub(crate) struct Backend {
     /// Where the `file` backend keeps its objects.
     pub(crate) directory: Option<PathBuf>,
     /// Keeps its disk from being unmounted, after which objects would go beneath the mount point.
-    _busy: Option<Arc<File>>,
+    opened: Option<Arc<File>>,
     /// Set unless the objects are in a directory or in memory.
     pub(super) remote: Option<Remote>,
     /// Set for S3 over plain HTTP.
@@ -89,7 +92,7 @@ impl Backend {
             store,
             prefix: Path::default(),
             directory: None,
-            _busy: None,
+            opened: None,
             remote: None,
             checksums: None,
         }
@@ -114,6 +117,7 @@ impl Backend {
             paged: Arc::new(store.clone()),
             place,
             s3: Some(signed),
+            describes_at_end: false,
         };
         Ok(Self {
             checksums: checksums.transpose().map_err(invalid)?.map(Arc::new),
@@ -121,26 +125,33 @@ impl Backend {
         })
     }
 
-    /// Stores an object of a volume. The `file` backend creates the volume's directory first,
-    /// because object_store would make it readable by everybody.
+    /// The `file` backend creates the directory of an object's volume itself, because object_store
+    /// would make it readable by everybody, and would create it wherever the bucket once was.
+    pub(crate) async fn prepare(&self, path: &Path) -> object_store::Result<()> {
+        let (Some(bucket), Some((volume, _))) = (&self.directory, path.as_ref().split_once('/'))
+        else {
+            return Ok(());
+        };
+        let (bucket, volume, opened) = (bucket.clone(), volume.to_owned(), self.opened.clone());
+        let create = move || directories::create_volume(&bucket, opened.as_deref(), &volume);
+        tokio::task::spawn_blocking(create)
+            .await
+            .map_err(std::io::Error::other)
+            .flatten()
+            .map_err(|error| object_store::Error::Generic {
+                store: "LocalFileSystem",
+                source: error.into(),
+            })
+    }
+
+    /// Stores an object of a volume.
     pub(crate) async fn put(
         &self,
         path: &Path,
         payload: PutPayload,
         mode: PutMode,
     ) -> object_store::Result<PutResult> {
-        if let (Some(bucket), Some((volume, _))) = (&self.directory, path.as_ref().split_once('/'))
-        {
-            let (bucket, volume) = (bucket.clone(), volume.to_owned());
-            tokio::task::spawn_blocking(move || directories::create_volume(&bucket, &volume))
-                .await
-                .map_err(std::io::Error::other)
-                .flatten()
-                .map_err(|error| object_store::Error::Generic {
-                    store: "LocalFileSystem",
-                    source: error.into(),
-                })?;
-        }
+        self.prepare(path).await?;
         match &self.checksums {
             Some(checksums) => checksums.put(&*self.store, (path, payload, mode)).await,
             None => self.store.put_opts(path, payload, mode.into()).await,
@@ -176,7 +187,7 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
             Ok(Backend {
                 directory: Some(directory.to_owned()),
                 // A user who may not read the directory may still have objects below it.
-                _busy: File::open(directory).ok().map(Arc::new),
+                opened: File::open(directory).ok().map(Arc::new),
                 ..Backend::over(Arc::new(store))
             })
         }
@@ -189,6 +200,10 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
                 place.container,
                 place.prefix,
             );
+            let remote = Remote {
+                describes_at_end: true,
+                ..remote
+            };
             Ok(Backend::remote(store, remote, config))
         }
         layout::GCS => {

@@ -241,11 +241,16 @@ impl Client {
             .map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         let mut request = reqwest::Request::new(parts.method, url);
         *request.headers_mut() = parts.headers;
-        *request.body_mut() = Some(reqwest::Body::wrap(Counted::new(body, Way::Out, flow)));
-        let answer = client.execute(request).await.map_err(failed)?;
+        let body = Counted::new(body, Way::Out, flow.clone());
+        *request.body_mut() = Some(reqwest::Body::wrap(body));
+        let mut answer = client.execute(request).await.map_err(failed)?;
         let (status, headers) = (answer.status(), answer.headers().clone());
-        // A few lines at most.
-        let text = answer.bytes().await.map_err(failed)?;
+        // A few lines at most, but S3 sends white space for minutes while it completes an upload.
+        let mut text = Vec::new();
+        while let Some(piece) = answer.chunk().await.map_err(failed)? {
+            flow.passed(Way::In, piece.len() as u64);
+            text.extend_from_slice(&piece);
+        }
         let mut response = HttpResponse::new(text.into());
         *response.status_mut() = status;
         *response.headers_mut() = headers;

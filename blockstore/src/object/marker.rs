@@ -19,6 +19,15 @@ pub const MARKER_NAME: &str = ".heliofs-volume";
 /// Beside it, once the volume was promoted: the epoch that is written.
 pub const EPOCH_NAME: &str = ".heliofs-epoch";
 
+/// Beside it while a move is still copying objects into the bucket. Earlier releases take any name
+/// that begins like the volume's marker for a harmless leftover.
+#[doc(hidden)]
+pub const MOVE_NAME: &str = ".heliofs-volume-move";
+
+/// Its approximate length.
+#[doc(hidden)]
+pub const MOVE_BYTES: u64 = 4096;
+
 /// Whether an object of this name says something about the bucket, and holds no data.
 pub fn is_about_the_bucket(name: &str) -> bool {
     name == MARKER_NAME || name == EPOCH_NAME

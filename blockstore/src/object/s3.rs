@@ -60,6 +60,11 @@ fn known(host: &str) -> Option<Result<Known<'_>, &'static str>> {
         .find(|(suffix, _)| host.ends_with(suffix))?;
     let amazon = service == "s3";
     let labels: Vec<&str> = host[..host.len() - suffix.len()].split('.').collect();
+    // A load balancer or an instance may have any store behind it.
+    let is_rented = |label: &&str| matches!(*label, "elb" | "compute" | "compute-1");
+    if amazon && labels.iter().rev().take(2).any(is_rented) {
+        return None;
+    }
     let is_service = |label: &&str| {
         let rest = label.strip_prefix(service);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
@@ -115,8 +120,8 @@ impl S3Place {
             Some(_) => return Err(wrong("unknown scheme")),
             None => ("", place),
         };
-        if rest.contains(['?', '#', '@', ' ']) {
-            return Err(wrong("it contains ?, #, @ or a space"));
+        if rest.contains(['?', '#', '@']) {
+            return Err(wrong("it contains ?, # or @"));
         }
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let path = path.trim_matches('/');
@@ -143,6 +148,9 @@ impl S3Place {
         };
         if bucket.is_empty() {
             return Err(wrong("it has no bucket after the host"));
+        }
+        if host.contains(' ') || bucket.contains(' ') || prefix.ends_with(' ') {
+            return Err(wrong("it has a space at its end, or in its host or bucket"));
         }
         let endpoint = match &known {
             _ if scheme.is_empty() => None,
@@ -369,6 +377,11 @@ mod tests {
                 place(Some("http://127.0.0.1:8333"), "data", "", "us-east-1"),
             ),
             (
+                "https://minio.example/data/My Photos/",
+                "eu-1",
+                place(Some("https://minio.example"), "data", "My Photos", "eu-1"),
+            ),
+            (
                 "https://minio.example/data/team/a/",
                 "eu-1",
                 place(Some("https://minio.example"), "data", "team/a", "eu-1"),
@@ -509,6 +522,19 @@ mod tests {
     }
 
     #[test]
+    fn a_load_balancer_or_an_instance_of_amazon_is_an_ordinary_host() {
+        for host in [
+            "minio-12.eu-west-1.elb.amazonaws.com",
+            "s3-12.elb.eu-west-1.amazonaws.com",
+            "ec2-192-0-2-1.compute-1.amazonaws.com",
+        ] {
+            let endpoint = format!("http://{host}");
+            let found = S3Place::parse(&format!("{endpoint}/data"), "eu-1").unwrap();
+            assert_eq!(found, place(Some(&endpoint), "data", "", "eu-1"));
+        }
+    }
+
+    #[test]
     fn what_names_no_bucket_is_refused_with_an_example() {
         for url in [
             "",
@@ -516,6 +542,7 @@ mod tests {
             "http://127.0.0.1:8333/",
             "ftp://x/y",
             "https:///b",
+            "https://minio.example/my data/a",
             "https://ec2.us-east-1.amazonaws.com/b",
             "http://127.0.0.1/b?style=other",
         ] {

@@ -244,6 +244,14 @@ fn sync_copies_a_tree_through_azure_and_gcs() {
     for (name, content) in files {
         assert!(fs::read(to.join(name)).unwrap() == content, "{name}");
     }
+
+    // An object that has headers and needs several parts.
+    let (large, copy) = (noise(9 << 20, 3), azure.bucket_url("data/c/"));
+    fs::write(from.join("large"), &large).unwrap();
+    sync(from.to_str().unwrap(), &container, [&azure, &azure]);
+    sync(&container, &copy, [&azure, &azure]);
+    sync(&copy, to.to_str().unwrap(), [&azure, &azure]);
+    assert!(fs::read(to.join("large")).unwrap() == large);
 }
 
 #[test]

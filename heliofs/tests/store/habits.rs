@@ -240,6 +240,16 @@ fn a_bucket_with_object_lock_gets_the_checksums_that_it_wants() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mount_that_cannot_reach_the_new_bucket_stores_nothing_until_it_can() {
+    move_beyond_a_mount(true);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_stores_nothing_in_a_former_bucket_that_could_not_be_marked() {
+    move_beyond_a_mount(false);
+}
+
+fn move_beyond_a_mount(may_mark: bool) {
     support::always_upload();
     let cluster = one_node();
     let (old, new) = (OddS3::start(&[]), OddS3::start(&[]));
@@ -262,6 +272,9 @@ fn a_mount_that_cannot_reach_the_new_bucket_stores_nothing_until_it_can() {
     };
     store(&far, "before").unwrap();
     new.set(&[Habit::Keys("first".to_owned())]);
+    if !may_mark {
+        old.set(&[Habit::ReadOnly("first".to_owned())]);
+    }
     let url = cluster.volume_url("photos");
     let moving = ["config", &url, "--bucket", &new.url("b")];
     cluster.run_with(&moving, keys).success();
@@ -270,7 +283,7 @@ fn a_mount_that_cannot_reach_the_new_bucket_stores_nothing_until_it_can() {
         keys.filter(|key| !key.contains("/.heliofs")).count()
     };
     let left = segments(&old);
-    assert!(far.process.log().contains("has left its bucket"));
+    assert!(far.process.log().contains("nothing can be stored"));
     assert_eq!(fs::read(far.join("before")).unwrap(), vec![9; 100_000]);
     std::thread::scope(|scope| {
         let late = scope.spawn(|| store(&far, "late"));
@@ -296,4 +309,22 @@ fn a_mount_that_cannot_reach_the_new_bucket_stores_nothing_until_it_can() {
     assert_eq!(segments(&old), left);
     far.unmount();
     near.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_put_is_repeated_if_the_object_that_is_in_its_way_does_not_exist() {
+    support::always_upload();
+    let (cluster, s3) = (one_node(), OddS3::start(&[]));
+    format(&cluster, "photos", &s3.url("b")).success();
+    let mount = cluster.mount("photos");
+    let is_first = std::sync::atomic::AtomicBool::new(true);
+    s3.gate(move |request, _| {
+        let is_segment = request.method == "PUT" && !request.target.contains("/.heliofs");
+        let conflicts = is_segment && is_first.swap(false, std::sync::atomic::Ordering::SeqCst);
+        conflicts.then_some((409, "Unheard"))
+    });
+    let mut file = fs::File::create(mount.join("file")).unwrap();
+    std::io::Write::write_all(&mut file, &[7; 300_000]).unwrap();
+    file.sync_all().unwrap();
 }

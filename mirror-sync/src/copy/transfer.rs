@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::object::marker::{MOVE_BYTES, MOVE_NAME};
 use blockstore::object::state::{BucketState, Role};
 use blockstore::{Kind, StoreError};
 use bytes::Bytes;
@@ -204,6 +205,13 @@ impl<'a> Transfer<'a> {
         }
         // Of another bucket, or of one that was emptied, or that gives nothing, nothing can be said.
         source.check_marker(&self.buckets.second_uuid).await?;
+        for shard in source.shards() {
+            if shard.get_optional(MOVE_NAME, MOVE_BYTES).await?.is_some() {
+                let why =
+                    format!("the source is still moving its objects to that bucket: {reason}");
+                return Ok(Err(Ended::Postponed(why)));
+            }
+        }
         Ok(Err(Ended::Bad(reason)))
     }
 }

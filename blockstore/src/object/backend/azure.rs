@@ -10,8 +10,8 @@ use object_store::azure::{
 };
 use object_store::client::HttpConnector;
 
-pub(in crate::object) use self::container::Container;
 use self::container::Scoped;
+pub(in crate::object) use self::container::{Container, completing};
 use super::cloud::{self, Address, Machine, ThisMachine, first_segment, without_query};
 use super::credentials::{Identities, Refreshing, Tokens, renewing};
 use super::writing;

@@ -3,6 +3,7 @@
 //! Objects hold the data of all files, whatever their permissions. Only new directories are
 //! restricted: the mode of an existing one is the operator's decision.
 
+use std::fmt::Display;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -17,14 +18,25 @@ pub(super) fn create_bucket(bucket: &Path) -> io::Result<()> {
     create(bucket, PRIVATE)
 }
 
-/// Creates a volume's directory in its bucket, unless it exists.
-pub(super) fn create_volume(bucket: &Path, volume: &str) -> io::Result<()> {
+/// Creates a volume's directory in its bucket, unless it exists. That fails if the path no longer
+/// leads to the bucket that was `opened`, as after a move or an unmount: nobody would find it there.
+pub(super) fn create_volume(bucket: &Path, opened: Option<&File>, volume: &str) -> io::Result<()> {
     let directory = bucket.join(volume);
     if directory.exists() {
         return Ok(());
     }
-    create_bucket(bucket)?;
-    create(&directory, volume_mode(fs::metadata(bucket)?.mode()))
+    let gone = |why: &dyn Display| {
+        let bucket = bucket.display();
+        io::Error::other(format!(
+            "the bucket directory {bucket} was moved or unmounted: {why}"
+        ))
+    };
+    let found = fs::metadata(bucket).map_err(|error| gone(&error))?;
+    let before = opened.map(File::metadata).transpose()?;
+    if before.is_some_and(|it| (it.dev(), it.ino()) != (found.dev(), found.ino())) {
+        return Err(gone(&"another directory is in its place"));
+    }
+    create(&directory, volume_mode(found.mode()))
 }
 
 /// A volume is shared with those whom the bucket directory was deliberately opened to. Mode 0755 is
@@ -59,4 +71,26 @@ fn create(directory: &Path, mode: u32) -> io::Result<()> {
         File::open(parent)?.sync_all()?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_volume_is_created_where_its_bucket_used_to_be() {
+        let scratch = tempfile::tempdir().unwrap();
+        let [bucket, away] = ["bucket", "away"].map(|name| scratch.path().join(name));
+        create_bucket(&bucket).unwrap();
+        let opened = File::open(&bucket).unwrap();
+        let create = |volume| create_volume(&bucket, Some(&opened), volume);
+        create("photos").unwrap();
+        fs::rename(&bucket, &away).unwrap();
+        assert!(create("photos").is_err() && !bucket.exists());
+        // An empty mount point.
+        fs::create_dir(&bucket).unwrap();
+        assert!(create("photos").is_err());
+        fs::rename(&away, &bucket).unwrap();
+        create("music").unwrap();
+    }
 }

@@ -14,6 +14,9 @@ use crate::object::rate::RateLimit;
 use crate::object::requests::{Put, Requests, Target};
 use crate::{StoreError, StoreOptions};
 
+/// How often a put is sent that is rejected because of an object which does not exist.
+const CONFLICTS_MAX: u32 = 4;
+
 /// An object that differs each time is read this often before it counts as another writer's.
 const COMPARISONS_MAX: u32 = 8;
 
@@ -47,17 +50,25 @@ impl Uploads {
         if let Some(limit) = &self.limit {
             limit.admit(length).await;
         }
-        match self.requests.put(&object, payload, &Put::New).await {
-            Ok(_) => {}
-            Err(exists @ StoreError::AlreadyExists { .. }) => {
-                if !has_content(downloads, object, length, checksum).await? {
+        for attempt in 1.. {
+            let exists = match self.requests.put(&object, payload.clone(), &Put::New).await {
+                Ok(_) => break,
+                Err(exists @ StoreError::AlreadyExists { .. }) => exists,
+                Err(error) => return Err(error),
+            };
+            match has_content(downloads, object, length, checksum).await {
+                // Some stores report a passing conflict in the same way.
+                Err(StoreError::NotFound { .. }) if attempt < CONFLICTS_MAX => continue,
+                Err(error) => return Err(error),
+                Ok(false) => {
                     metrics.failures.inc();
                     return Err(exists);
                 }
-                // The earlier attempt may have failed between link and fsync.
-                sync_file(&object.locate()).await?;
+                Ok(true) => {}
             }
-            Err(error) => return Err(error),
+            // The earlier attempt may have failed between link and fsync.
+            sync_file(&object.locate()).await?;
+            break;
         }
         self.directories.sync_above(&object.locate()).await?;
         metrics.puts.inc();

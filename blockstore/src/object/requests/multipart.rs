@@ -8,7 +8,7 @@ use object_store::{GetRange, MultipartId};
 use tokio::sync::Mutex;
 
 use super::{Object, Pending, Requests, Target, removed};
-use crate::object::backend::{Backend, Paged};
+use crate::object::backend::{Backend, Paged, azure};
 use crate::object::fault::{Fault, as_error, classify};
 use crate::{Kind, StoreError};
 
@@ -55,7 +55,8 @@ impl Requests {
         })?;
         let (store, path) = (Arc::clone(&remote.paged), &object.path);
         let attempt = || async {
-            let options = object.attributes.clone().into();
+            let attributes = (!remote.describes_at_end).then(|| object.attributes.clone());
+            let options = attributes.unwrap_or_default().into();
             let begun = store.create_multipart_opts(path, options).await;
             begun.map_err(|error| as_error("begin", path.as_ref(), error))
         };
@@ -135,9 +136,8 @@ impl Requests {
             let (object, Session { store, id, .. }) = (&upload.object, &session);
             let ids: Vec<_> = parts.iter().map(|part| part.id.clone()).collect();
             let attempt = || async {
-                let done = store
-                    .complete_multipart(&object.path, id, ids.clone())
-                    .await;
+                let done = store.complete_multipart(&object.path, id, ids.clone());
+                let done = azure::completing(&object.attributes, done).await;
                 done.map_err(|error| as_error("finish", object.path.as_ref(), error))
             };
             if let Err(error) = self.run("finish", object.key(), 0, attempt).await {

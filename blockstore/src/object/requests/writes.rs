@@ -93,7 +93,11 @@ async fn put_once(
         Put::Exactly(mode) => {
             let mut options = PutOptions::from(mode.clone());
             options.attributes = object.attributes.clone();
-            backend.store.put_opts(path, payload, options).await
+            let stored = async {
+                backend.prepare(path).await?;
+                backend.store.put_opts(path, payload, options).await
+            };
+            stored.await
         }
         Put::New if is_guarded => backend.put(path, payload, PutMode::Create).await,
         Put::New | Put::Replace => backend.put(path, payload, PutMode::Overwrite).await,

@@ -16,6 +16,7 @@ use heliofs_vfs::write::segment_ids::SegmentIds;
 use serde::Serialize;
 
 use crate::progress::{Progress, Unit};
+use crate::volume::config::until_moved;
 use crate::volume::shared::access::key_for;
 use crate::volume::{Lazy, lookup, segments};
 
@@ -123,7 +124,8 @@ pub async fn compact(
                 bytes_per_second: options.bytes_per_second,
                 leased: None,
             };
-            all(&compactor, options.live_percent, progress).await
+            let compacted = all(&compactor, options.live_percent, progress);
+            until_moved(&session, &storage, compacted).await.flatten()
         }
         Err(error) => Err(error.into()),
     };

@@ -13,9 +13,9 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Cluster;
 
 use self::rebucket::Move;
-pub(super) use self::rebucket::has_unfinished_move;
 #[doc(hidden)]
 pub use self::rebucket::move_objects;
+pub(super) use self::rebucket::{has_unfinished_move, until_moved};
 use crate::progress::Progress;
 use crate::volume::fencing::{self, FenceOptions};
 use crate::volume::lookup::{find, prefix};
@@ -179,7 +179,7 @@ pub async fn configure(
         moving = Some(
             Move::begin(
                 authority,
-                target.cluster.token().secret(),
+                target,
                 &volume,
                 &storage,
                 options.abandon_bucket,
@@ -202,6 +202,16 @@ pub async fn configure(
     }
     let storage = (storage != unchanged).then(|| WriteSettings::for_update(storage, &unchanged));
     let volume = if settings != before || storage.is_some() {
+        // The update replaces all values, and the copy of a bucket may have taken hours.
+        let now = target.cluster.get_volume(&target.volume).await?;
+        if storage.is_some() && now.storage != volume.storage
+            || settings != before && now.settings != volume.settings
+        {
+            return Err(
+                Error::new("another command has changed the volume's settings meanwhile")
+                    .hint("its changes stay, and these were not made; repeat the command"),
+            );
+        }
         let update = UpdateVolumeRequest {
             name: target.volume.clone(),
             settings: (settings != before).then_some(settings),
@@ -216,7 +226,7 @@ pub async fn configure(
         trash::empty(target, progress).await?;
     }
     if let Some(moving) = moving {
-        moving.finish().await.map_err(|error| {
+        moving.finish(Some(&target.cluster)).await.map_err(|error| {
             error.hint("the volume uses the new bucket, which may lack recent objects; keep the old one, and repeat the command to complete the move")
         })?;
     }

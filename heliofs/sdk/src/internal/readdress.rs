@@ -6,7 +6,7 @@ use std::time::Duration;
 use blockstore::object::Reach;
 use blockstore::object::backend::layout::lacks_directory;
 use blockstore::{Bucket, StoreError, StoreOptions};
-use heliofs_proto::v1::{StorageConfig, Welcome};
+use heliofs_proto::v1::{FormerBucket, StorageConfig, Welcome};
 use meta_client::Session;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -91,6 +91,7 @@ pub async fn follow(
 ) {
     let mut said = of(&welcome);
     let mut latest = Arc::clone(&welcome);
+    let mut has_stopped = false;
     loop {
         tokio::select! {
             biased;
@@ -100,7 +101,12 @@ pub async fn follow(
             () = health::relocated(&session, &latest) => {}
         }
         let Some(session) = session() else { return };
-        latest = session.welcome();
+        let before = std::mem::replace(&mut latest, session.welcome());
+        // A client that has just returned must not wait for the next answer to learn of a move.
+        let (was, is) = (of(&before), of(&latest));
+        if same(&is, &said) && is.0.bucket != was.0.bucket {
+            has_stopped |= stop_if_renamed(&open, &said.0, &is.0);
+        }
         let Some(Ok(volume)) = stop.run_until_cancelled(session.volume()).await else {
             continue;
         };
@@ -122,9 +128,10 @@ pub async fn follow(
             continue;
         }
         let is_in_use = wanted.is_ok_and(|wanted| ways(&wanted) == ways(&in_use));
-        if is_in_use && ways(&now) == ways(&said) {
+        if is_in_use && ways(&now) == ways(&said) && !has_stopped {
             continue;
         }
+        has_stopped |= stop_if_renamed(&open, &said.0, &now.0);
         stop_if_left(&open, &in_use.0, &welcome.prefix).await;
         let taken = take_up(&access, &open, &now, &welcome.prefix);
         let taken = tokio::time::timeout(REACHED_WITHIN, taken).await;
@@ -140,9 +147,13 @@ pub async fn follow(
                         "this process keeps the credentials that it was given by flag, HELIOFS_ACCESS_KEY or `heliofs auth`"
                     );
                 }
-                (in_use, said) = (reached, now);
+                (in_use, said, has_stopped) = (reached, now, false);
             }
             // Asked again at the next look.
+            Err(failure) if has_stopped => tracing::warn!(
+                why = failure.message(),
+                "the bucket's new address does not work from here, so nothing can be stored"
+            ),
             Err(failure) => tracing::warn!(
                 why = failure.message(),
                 "the bucket's new address or credentials do not work from here; the old ones stay in use"
@@ -151,13 +162,26 @@ pub async fn follow(
     }
 }
 
+/// Stores nothing more at the address that the cluster has `said` if it names another one `now`.
+/// The former bucket's marker cannot decide that: it may be unreadable, or not written yet.
+fn stop_if_renamed(open: &Open, said: &StorageConfig, now: &StorageConfig) -> bool {
+    let is_renamed = now.bucket != said.bucket;
+    if is_renamed {
+        let why = format!(
+            "the volume's objects are in {} now, which can't be reached from here with this process's settings",
+            FormerBucket::of(now).address
+        );
+        open.own.iter().for_each(|reach| reach.leave(&why));
+    }
+    is_renamed
+}
+
 /// Nothing more is stored in a bucket that the volume has left: nobody else would find it.
 async fn stop_if_left(open: &Open, now: &StorageConfig, prefix: &str) {
     let asked = async {
         let bucket = Bucket::open(now, prefix, &StoreOptions::default())?;
         bucket.moved_to().await
     };
-    // Where nothing can be read nothing is stored either.
     if let Ok(Ok(Some(to))) = tokio::time::timeout(REACHED_WITHIN, asked).await {
         let why = format!(
             "the volume's objects are in {to} now, which can't be reached from here with this process's settings"

@@ -13,15 +13,45 @@ use object_store::client::{
 };
 use object_store::path::Path;
 use object_store::{
-    ClientOptions, CopyOptions, GetOptions, GetRange, GetResult, ListResult, MultipartUpload,
-    ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    Attribute, Attributes, ClientOptions, CopyOptions, GetOptions, GetRange, GetResult, ListResult,
+    MultipartUpload, ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload,
+    PutResult, Result,
 };
-use reqwest::header::{AUTHORIZATION, HeaderValue};
+use reqwest::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use reqwest::{Method, Url};
 
 use crate::object::backend::cloud::{self, Response};
 
-/// An HTTP client that adds the encryption scope to every upload.
+tokio::task_local! {
+    /// The attributes of the blob whose list of blocks this task is sending.
+    static ATTRIBUTES: Attributes;
+}
+
+/// Runs the request that completes an upload. Azure takes a blob's attributes only with that one,
+/// where `object_store` does not let us give them.
+pub(in crate::object) async fn completing<T>(
+    attributes: &Attributes,
+    request: impl Future<Output = T>,
+) -> T {
+    ATTRIBUTES.scope(attributes.clone(), request).await
+}
+
+fn header_of(attribute: &Attribute, value: &str) -> Result<(HeaderName, HeaderValue)> {
+    let name = match attribute {
+        Attribute::CacheControl => "x-ms-blob-cache-control".to_owned(),
+        Attribute::ContentDisposition => "x-ms-blob-content-disposition".to_owned(),
+        Attribute::ContentEncoding => "x-ms-blob-content-encoding".to_owned(),
+        Attribute::ContentLanguage => "x-ms-blob-content-language".to_owned(),
+        Attribute::ContentType => "x-ms-blob-content-type".to_owned(),
+        Attribute::StorageClass => "x-ms-access-tier".to_owned(),
+        Attribute::Metadata(name) => format!("x-ms-meta-{name}"),
+        other => return Err(cloud::generic(format!("a blob cannot have {other:?}"))),
+    };
+    let name = name.parse().map_err(cloud::generic)?;
+    Ok((name, value.parse().map_err(cloud::generic)?))
+}
+
+/// An HTTP client that adds the encryption scope to every upload, and the attributes to its end.
 #[derive(Clone, Debug)]
 pub(super) struct Scoped {
     pub(super) client: HttpClient,
@@ -31,9 +61,21 @@ pub(super) struct Scoped {
 }
 
 impl Scoped {
-    async fn add_scope(&self, request: &mut HttpRequest, scope: &HeaderValue) -> Result<()> {
+    async fn add_headers(&self, request: &mut HttpRequest) -> Result<()> {
+        let query = request.uri().query().unwrap_or_default();
+        let is_end = query.split('&').any(|it| it == "comp=blocklist");
+        let attributes = ATTRIBUTES.try_with(Attributes::clone).ok();
+        let attributes = attributes.filter(|_| is_end).unwrap_or_default();
+        if attributes.is_empty() && self.scope.is_none() {
+            return Ok(());
+        }
         let headers = request.headers_mut();
-        headers.insert("x-ms-encryption-scope", scope.clone());
+        for (attribute, value) in &attributes {
+            headers.extend([header_of(attribute, value)?]);
+        }
+        if let Some(scope) = &self.scope {
+            headers.insert("x-ms-encryption-scope", scope.clone());
+        }
         // Only the signature of an account key covers the headers.
         let credential = self.credentials.get_credential().await?;
         if let AzureCredential::AccessKey(_) = *credential {
@@ -60,10 +102,8 @@ impl HttpConnector for Scoped {
 #[async_trait]
 impl HttpService for Scoped {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        if let Some(scope) = &self.scope
-            && request.method() == Method::PUT
-        {
-            let added = self.add_scope(&mut request, scope).await;
+        if request.method() == Method::PUT {
+            let added = self.add_headers(&mut request).await;
             added.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         }
         self.client.execute(request).await

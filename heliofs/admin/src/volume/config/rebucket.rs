@@ -3,22 +3,28 @@
 
 mod unfinished;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use blockstore::object::create_bucket;
 use blockstore::object::marker::is_about_the_bucket;
+use blockstore::segment::object::check_object;
 use blockstore::{AgeKey, Bucket, Kind, StoreError, StoreOptions};
+use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_backup::index::DIRECTORY;
 use heliofs_backup::lineage::{Claim, Standing, evidence};
+use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::v1::{StorageConfig, Volume};
+use heliofs_sdk::internal::Target;
 use heliofs_sdk::internal::readdress::LOOK_EVERY;
 use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::{Cluster, Session};
 use object_store::PutPayload;
 use tokio::time::Instant;
 
+use crate::cluster::nodes;
 use crate::progress::{Progress, Silent, Unit};
 use crate::volume::guard::{self, Authority};
 use crate::volume::{lookup, segments};
@@ -26,8 +32,14 @@ use crate::volume::{lookup, segments};
 /// Objects under way at once.
 const PARALLEL: usize = 16;
 
+/// How often a segment is downloaded that fails its checksums.
+const DOWNLOADS_MAX: usize = 4;
+
 /// Mounts that have not heard of it may write to the old bucket for so long.
 const HEARD_WITHIN: Duration = LOOK_EVERY.saturating_mul(2);
+
+/// A client that is silent for longer may not be hearing the cluster either.
+const SILENT_MAX: Duration = Duration::from_secs(5);
 
 /// One of a volume's buckets, or why it cannot be read.
 type Shard = Result<Bucket, StoreError>;
@@ -37,11 +49,13 @@ pub(super) struct Move {
     /// Each old shard that is copied, and the new one that replaces it.
     pairs: Vec<(Bucket, Bucket)>,
     storage: StorageConfig,
+    volume: VolumeId,
 }
 
 impl Move {
-    fn to(storage: &StorageConfig) -> Self {
+    fn to(volume: &Volume, storage: &StorageConfig) -> Self {
         Self {
+            volume: VolumeId(volume.id),
             pairs: Vec::new(),
             storage: storage.clone(),
         }
@@ -52,7 +66,7 @@ impl Move {
     /// Errors: it is another volume's; the buckets'.
     pub(super) async fn begin(
         authority: Authority,
-        token: &str,
+        target: &Target,
         volume: &Volume,
         new: &StorageConfig,
         abandon: bool,
@@ -65,7 +79,7 @@ impl Move {
                 lookup::not_demoted(volume)?;
             }
             // The objects are the source's, so only the address by which they are read may change.
-            return marked.map(|_| Self::to(new)).map_err(|error| {
+            return marked.map(|_| Self::to(volume, new)).map_err(|error| {
                 Error::new(format!(
                     "{} does not own its objects and cannot move them: {error}",
                     volume.name
@@ -82,21 +96,33 @@ impl Move {
         }
         if !abandon {
             expect_nothing_lost(&from, marked.as_ref().ok()).await?;
+            if let (Ok(marked), Some(Err(lost))) = (&marked, from.first()) {
+                expect_all_segments(target, marked, lost).await?;
+            }
         }
-        let key = unfinished::key(token);
-        Self::resume(volume, &from, &key, abandon, progress).await?;
+        let key = unfinished::key(target.cluster.token().secret());
+        Self::resume(
+            Some(&target.cluster),
+            volume,
+            &from,
+            &key,
+            abandon,
+            progress,
+        )
+        .await?;
         Self::fill(volume, from, new, &key, progress).await
     }
 
     /// Completes the move into the volume's `current` shards, if one was interrupted.
     async fn resume(
+        cluster: Option<&Cluster>,
         volume: &Volume,
         current: &[Shard],
         key: &AgeKey,
         abandon: bool,
         progress: &dyn Progress,
     ) -> Result<()> {
-        let mut moving = Self::to(&volume.storage.clone().unwrap_or_default());
+        let mut moving = Self::to(volume, &volume.storage.clone().unwrap_or_default());
         let give_up = |error: Error| {
             if abandon {
                 progress.note(&format!("note: an interrupted move is given up: {error}"));
@@ -128,7 +154,7 @@ impl Move {
         if !moving.pairs.is_empty() {
             progress.note("note: completing an interrupted move");
         }
-        if let Err(error) = moving.finish().await {
+        if let Err(error) = moving.finish(cluster).await {
             give_up(error)?;
             for (_, to) in &moving.pairs {
                 to.delete(unfinished::NAME).await?;
@@ -146,7 +172,10 @@ impl Move {
         progress: &dyn Progress,
     ) -> Result<Self> {
         let (options, prefix) = (StoreOptions::default(), lookup::prefix(volume));
-        let (mut moving, current) = (Self::to(new), volume.storage.clone().unwrap_or_default());
+        let (mut moving, current) = (
+            Self::to(volume, new),
+            volume.storage.clone().unwrap_or_default(),
+        );
         create_bucket(new, &options).await?;
         let bucket = Bucket::open(new, prefix, &options)?;
         // With only the volume's marker, the bucket would pass for a complete copy. Nothing is
@@ -181,7 +210,7 @@ impl Move {
                 Ok(from) if to.is_same_as(&from, &new.uuid).await? => {}
                 Ok(from) => {
                     evidence::copy(&from, &to).await?;
-                    copy(&from, &to, progress).await?;
+                    copy(&from, &to, moving.volume, progress).await?;
                     moving.pairs.push((from, to));
                     continue;
                 }
@@ -201,7 +230,7 @@ impl Move {
     /// Copies what comes into the old bucket until all mounts use the new one; those that can't reach it store nothing until they can.
     ///
     /// Errors: the buckets'. What mounts have stored meanwhile may lie in the old one alone.
-    pub(super) async fn finish(&self) -> Result<()> {
+    pub(super) async fn finish(&self, cluster: Option<&Cluster>) -> Result<()> {
         if self.pairs.is_empty() {
             return Ok(());
         }
@@ -211,25 +240,44 @@ impl Move {
         }
         for (old, _) in &self.pairs {
             match old.leave(&self.storage.uuid, &self.storage.bucket).await {
-                // Where nobody may write, nothing more is stored.
+                // Mounts also stop because the cluster names another address.
                 Err(StoreError::Denied { .. }) => {}
                 left => left?,
             }
         }
-        let until = Instant::now() + HEARD_WITHIN;
+        let mut until = Instant::now() + HEARD_WITHIN;
         let mut is_last = false;
         while !is_last {
             tokio::time::sleep(Duration::from_secs(1)).await;
+            // Such a client can commit what it stores in the old bucket until its session ends.
+            if let Some(cluster) = cluster
+                && !self.is_everybody_heard(cluster).await
+            {
+                until = Instant::now() + HEARD_WITHIN;
+            }
             // A slow pass that began earlier may have listed the bucket before the last write.
             is_last = Instant::now() >= until;
             let pairs = self.pairs.iter();
-            let copies: Vec<_> = pairs.map(|(old, new)| copy(old, new, &Silent)).collect();
+            let copies: Vec<_> = pairs
+                .map(|(old, new)| copy(old, new, self.volume, &Silent))
+                .collect();
             try_join_all(copies).await?;
         }
         for (_, new) in &self.pairs {
             new.delete(unfinished::NAME).await?;
         }
         Ok(())
+    }
+
+    async fn is_everybody_heard(&self, cluster: &Cluster) -> bool {
+        let answers = cluster.status_all_within(SILENT_MAX).await;
+        nodes::leader(&answers).is_some_and(|leader| {
+            let mut sessions = leader
+                .sessions
+                .iter()
+                .filter(|it| it.volume == self.volume.0);
+            sessions.all(|it| it.connected && Duration::from_millis(it.silent_ms) < SILENT_MAX)
+        })
     }
 }
 
@@ -243,9 +291,49 @@ pub async fn move_objects(volume: &Volume, new: &StorageConfig) -> Result<()> {
     let from = segments::marked_shards(&current, prefix, &StoreOptions::default()).await;
     expect_nothing_lost(&from, marked.as_ref().ok()).await?;
     let key = unfinished::key("");
-    Move::resume(volume, &from, &key, false, &Silent).await?;
+    Move::resume(None, volume, &from, &key, false, &Silent).await?;
     let moving = Move::fill(volume, from, new, &key, &Silent).await?;
-    moving.finish().await
+    moving.finish(None).await
+}
+
+/// Runs `work`, which stores segments at `storage` and follows no move. It is stopped while a move
+/// would still copy all that it has stored.
+pub(crate) async fn until_moved<T>(
+    session: &Session,
+    storage: &StorageConfig,
+    work: impl Future<Output = T>,
+) -> Result<T> {
+    let confirm = async || loop {
+        let asked = Instant::now();
+        match session.volume().await {
+            Ok(volume) => {
+                let bucket = volume.storage.unwrap_or_default().bucket;
+                return (bucket == storage.bucket).then_some(asked);
+            }
+            Err(error) => tracing::debug!(%error, "cannot ask for the volume's bucket"),
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    };
+    let moved = || Error::new("the volume has moved to another bucket meanwhile");
+    let unconfirmed = |_| Error::new("the cluster does not confirm the volume's bucket any more");
+    let again = |error: Error| error.hint("nothing is lost; repeat the command");
+    let confirmed_by = async |deadline: Instant| {
+        let asked = tokio::time::timeout_at(deadline, confirm()).await;
+        asked.map_err(unconfirmed)?.ok_or_else(moved)
+    };
+    let mut confirmed = (confirmed_by(Instant::now() + HEARD_WITHIN).await).map_err(again)?;
+    let mut work = std::pin::pin!(work);
+    loop {
+        let next = async {
+            tokio::time::sleep_until(confirmed + LOOK_EVERY / 4).await;
+            confirmed_by(confirmed + HEARD_WITHIN).await
+        };
+        confirmed = tokio::select! {
+            biased;
+            asked = next => asked.map_err(again)?,
+            done = &mut work => return Ok(done),
+        };
+    }
 }
 
 /// Whether a move into `bucket` is running or was interrupted.
@@ -323,7 +411,58 @@ async fn expect_nothing_lost(from: &[Shard], marked: Option<&Bucket>) -> Result<
     Ok(())
 }
 
-async fn copy(old: &Bucket, new: &Bucket, progress: &dyn Progress) -> Result<()> {
+/// Fails if the `new` bucket lacks a segment, although the current one is `lost`. Another tool may
+/// have copied the marker long ago.
+async fn expect_all_segments(target: &Target, new: &Bucket, lost: &StoreError) -> Result<()> {
+    let session = target.session(true).await?;
+    let missing = async {
+        let (mut pages, mut ids) = (segments::Live::after(&session, 0), HashSet::new());
+        while let Some(page) = pages.next_page().await? {
+            ids.extend(page.iter().map(|segment| segment.id));
+        }
+        for (name, _) in new.list("").await? {
+            segments::parse_name(&name).map(|id| ids.remove(&id.0));
+        }
+        for id in ids {
+            // It may have been freed and deleted meanwhile.
+            if segments::record(&session, id).await?.is_some() {
+                return Ok(Some(SegmentId(id).object_name()));
+            }
+        }
+        Ok::<_, Error>(None)
+    };
+    let missing = missing.await;
+    session.detach().await;
+    missing?.map_or(Ok(()), |name| {
+        Err(Error::new(format!(
+            "cannot copy from the current bucket, and the new one lacks the object {name}: {lost}"
+        ))
+        .hint("nothing was changed; if it is lost, --abandon-bucket switches without copying"))
+    })
+}
+
+/// A segment with wrong checksums counts only if it arrives like that twice in a row. It is damaged
+/// in the bucket then, and its intact pages are still worth the copy.
+async fn download(
+    old: &Bucket,
+    volume: VolumeId,
+    name: &str,
+    bytes: u64,
+) -> Result<Bytes, StoreError> {
+    let (id, mut before) = (segments::parse_name(name), None);
+    for _ in 0..DOWNLOADS_MAX {
+        let object = old.get_about(name, bytes).await?;
+        let is_intact = id.is_none_or(|id| check_object(&object, volume, id).is_ok());
+        if is_intact || before.as_ref() == Some(&object) {
+            return Ok(object);
+        }
+        before = Some(object);
+    }
+    let why = format!("each download of {name} has other bytes");
+    Err(StoreError::Invalid(why))
+}
+
+async fn copy(old: &Bucket, new: &Bucket, volume: VolumeId, progress: &dyn Progress) -> Result<()> {
     let there: HashMap<String, u64> = new.list("").await?.into_iter().collect();
     let mut missing = old.list("").await?;
     let is_marker = |name: &str| {
@@ -334,7 +473,7 @@ async fn copy(old: &Bucket, new: &Bucket, progress: &dyn Progress) -> Result<()>
     let copies = futures::stream::iter(missing).map(|(name, bytes)| {
         let bar = &bar;
         async move {
-            let object = match old.get_about(&name, bytes).await {
+            let object = match download(old, volume, &name, bytes).await {
                 // Deleted meanwhile: nobody needs it.
                 Err(error) if error.kind() == Kind::NotFound => return Ok(()),
                 object => object?,

@@ -20,6 +20,7 @@ use meta_client::Region;
 use super::findings::Findings;
 use super::{Repair, Run};
 use crate::progress::Unit;
+use crate::volume::config::until_moved;
 use crate::volume::segments;
 use crate::volume::shared::access::key_for;
 use crate::volume::storage::{StorageKind, is_pattern, store_options};
@@ -206,8 +207,8 @@ impl Run<'_> {
                 leased: None,
             };
             let damaged_ids: Vec<u64> = damaged.iter().copied().collect();
-            let done = compactor.compact(&damaged_ids).await;
-            let done = done.map_err(Error::new)?;
+            let done = until_moved(self.session, self.storage, compactor.compact(&damaged_ids));
+            let done = done.await?.map_err(Error::new)?;
             findings.repaired_bytes += done.moved_bytes;
             if done.unreadable.is_empty() || caches.len() == 0 {
                 break;

@@ -5,18 +5,13 @@
 //! therefore encrypted and authenticated with a key that is derived from the admin's token.
 
 use blockstore::keys::envelope;
-use blockstore::object::marker::checksum;
+pub(super) use blockstore::object::marker::MOVE_NAME as NAME;
+use blockstore::object::marker::{MOVE_BYTES, checksum};
 use blockstore::{AgeKey, Bucket};
 use heliofs_proto::v1::StorageConfig;
 use heliofs_sdk::{Error, Result};
 use prost::Message;
 use serde::{Deserialize, Serialize};
-
-/// Earlier releases take any name that begins like the volume's marker for a harmless leftover.
-pub(super) const NAME: &str = ".heliofs-volume-move";
-
-/// Its approximate length.
-const BYTES: u64 = 4096;
 
 const CONTEXT: &[u8] = b"heliofs bucket move 1";
 
@@ -65,7 +60,7 @@ async fn write(to: &Bucket, from: &StorageConfig, key: &AgeKey) -> Result<()> {
 }
 
 pub(super) async fn read(bucket: &Bucket) -> Result<Option<bytes::Bytes>> {
-    Ok(bucket.get_optional(NAME, BYTES).await?)
+    Ok(bucket.get_optional(NAME, MOVE_BYTES).await?)
 }
 
 /// The bucket that a marker names.
