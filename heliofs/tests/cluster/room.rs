@@ -95,3 +95,22 @@ fn a_node_on_a_full_disk_asks_for_room_and_not_for_another_node() {
     assert_eq!(cluster.volume("asks")["name"], "asks");
     drop(cluster);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_mirror_on_a_nearly_full_disk_waits_and_then_catches_up() {
+    use crate::support::mirror::{catch_up, wait_for_status};
+
+    let (disk, source) = (Disk::new(256), Cluster::with_dirs(1, |_, _| None, &[]));
+    source.format_file("tight", &[]);
+    let (url, token) = (source.url(), source.token_file.to_str().unwrap());
+    let flags = ["--mirror-of", &url, "--mirror-token-file", token];
+    let mirror = Cluster::with_dirs(1, |_, _| Some(disk.path().join("node")), &flags);
+    catch_up(&source, &mirror, "tight");
+    fill_but(&disk, 20 << 20);
+    wait_for_status(&mirror, "tight", "the wait", |it| it["doing"] == "waiting");
+    let change = ["config", &source.volume_url("tight"), "--capacity", "1G"];
+    source.run(&change).success();
+    fs::remove_file(disk.path().join("filler")).unwrap();
+    catch_up(&source, &mirror, "tight");
+}

@@ -243,3 +243,20 @@ fn a_bucket_that_expires_objects_is_reported_by_format_and_by_status() {
     );
     wait_for_problem(&cluster, "bucket-expiry", "old-data");
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_of_complete_positions_shows_what_a_wait_for_data_has_confirmed() {
+    let regions = Regions::start();
+    let writer = regions.source.mount(VOLUME);
+    copy_all(&regions.mirror);
+    let reader = Mount::of(&regions.mirror, VOLUME, &["--mirror-read", "complete"]);
+    let [from, to] = [&regions.source, &regions.mirror].map(|it| it.volume_url(VOLUME));
+    for round in 0..10 {
+        fs::write(writer.join("step"), noise(3000, round)).unwrap();
+        let token = regions.source.run(&["mirror", "token", &from]).success();
+        let wait = ["mirror", "wait", &to, token.out.trim(), "--data"];
+        regions.mirror.run(&wait).success();
+        assert!(fs::read(reader.join("step")).unwrap() == noise(3000, round));
+    }
+}

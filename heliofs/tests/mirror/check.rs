@@ -320,6 +320,7 @@ fn keys_that_may_only_read_report_what_the_source_lost() {
     assert_eq!(found["own_lost"], 1, "{found}");
     let why = found["reason"].as_str().unwrap();
     assert!(why.contains("cannot restore objects"), "{found}");
+    support::mirror::wait_for_problem(&mirror, "source-lost", "has lost objects");
     wait_complete(&source, &mirror, VOLUME);
 }
 

@@ -113,6 +113,16 @@ fn a_reload_that_skips_a_compaction_copies_its_objects_first() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn former_objects_that_nobody_has_looked_for_since_a_reload_are_kept() {
+    fail_over_before_any_look(false);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn former_objects_that_nobody_has_looked_for_outlast_a_second_reload() {
+    fail_over_before_any_look(true);
+}
+
+fn fail_over_before_any_look(reloads_again: bool) {
     let mut regions = replicated(1);
     regions
         .mirror
@@ -123,6 +133,11 @@ fn former_objects_that_nobody_has_looked_for_since_a_reload_are_kept() {
     });
     compact(&regions.source, &[]);
     catch_up(&regions.source, &regions.mirror, VOLUME);
+    if reloads_again {
+        let reload = ["mirror", "reload", &regions.mirror_url()];
+        regions.mirror.run(&reload).success();
+        wait_for_status(&regions.mirror, VOLUME, "the load", |it| it["loads"] == 3);
+    }
     regions.source.kill_node(0);
     fs::remove_dir_all(regions.bucket("source").join(VOLUME)).unwrap();
     promote(&regions.mirror, &FORCE).success();
@@ -224,6 +239,29 @@ fn a_mirror_is_mounted_and_promoted_after_its_source_was_formatted_again() {
         mount
     };
     read().unmount();
+    let url = regions.mirror.volume_url(VOLUME);
+    wait_for(
+        "the rejection of the source",
+        Duration::from_secs(60),
+        || {
+            let status = crate::support::mirror::mirror_status(&regions.mirror, VOLUME)?;
+            (status["doing"] == "refused").then_some(())
+        },
+    );
+    let wait = ["mirror", "wait", &url, "0:1", "--timeout", "1s"];
+    regions.mirror.run(&wait).failure(1, "proves nothing");
+    let mistyped = regions.bucket("mistyped");
+    let replace = [
+        "mirror",
+        "bucket",
+        &url,
+        "--bucket",
+        mistyped.to_str().unwrap(),
+    ];
+    regions
+        .mirror
+        .run(&replace)
+        .failure(1, "may be the only copy");
     promote(&regions.mirror, &FORCE).success();
     for mount in [read(), regions.source.mount(VOLUME)] {
         fs::write(mount.join("new"), noise(200_000, 1)).unwrap();
@@ -283,4 +321,47 @@ fn gc_spares_a_dump_that_was_held_before_the_promotion_of_a_mirror_with_one_buck
     promote(&regions.mirror, &["--source-token-file", token]).success();
     run(&regions.mirror, "gc", &["--delete"]);
     assert_eq!(regions.objects("source").len(), 1);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_object_that_a_move_has_yet_to_copy_is_not_quarantined() {
+    let regions = replicated(1);
+    let before = regions.objects("source");
+    let mount = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
+    fs::write(mount.join("late"), noise(200_000, 99)).unwrap();
+    mount.unmount();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    let late = regions
+        .objects("source")
+        .into_keys()
+        .find(|it| !before.contains_key(it));
+    let prefix = regions.bucket("source").join(VOLUME);
+    let (late, away) = (prefix.join(late.unwrap()), regions.bucket("away"));
+    fs::rename(&late, &away).unwrap();
+    fs::write(prefix.join(".heliofs-volume-move"), "{}").unwrap();
+    let _copier = regions.mirror.mount(VOLUME);
+    wait_for_status(&regions.mirror, VOLUME, "the postponement", |it| {
+        it.to_string().contains("still moving")
+    });
+    fs::rename(&away, &late).unwrap();
+    regions.complete();
+    assert_eq!(regions.copies()["quarantined_segments"], 0);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_copy_of_the_replica_gets_what_was_replicated_since() {
+    let regions = replicated(1);
+    let copy = regions.bucket("copy");
+    let mut cp = std::process::Command::new("cp");
+    crate::support::cluster::run(cp.arg("-a").arg(regions.bucket("mirror")).arg(&copy)).success();
+    let mount = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
+    fs::write(mount.join("late"), noise(200_000, 99)).unwrap();
+    mount.unmount();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    copy_all(&regions.mirror);
+    crate::support::mirror::give_bucket(&regions.mirror, VOLUME, &copy, &[]).success();
+    copy_all(&regions.mirror);
+    assert!(regions.objects("copy") == regions.objects("mirror"));
 }

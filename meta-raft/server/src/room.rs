@@ -79,8 +79,9 @@ impl NodeContext {
         &self.raft.room
     }
 
-    /// Whether a mirror must not replay, because the inline data that it keeps takes more space than
-    /// is left. The other half is for the cluster's own volumes, and for compacting that data.
+    /// Whether a mirror must not replay, because its disks are nearly full, or the inline data that it
+    /// keeps takes more space than is left. The other half is for the cluster's own volumes, and for
+    /// compacting that data.
     pub fn replay_needs_space(&self, volume: VolumeId) -> bool {
         let room = &self.raft.room;
         let spare = match *room.shared.quorum_spare.lock() {
@@ -89,7 +90,7 @@ impl NodeContext {
             None => return false,
         };
         let copies = self.state.copy_state(volume);
-        if copies.is_none_or(|it| it.kept_inline_bytes <= spare) {
+        if !room.is_shut() && copies.is_none_or(|it| it.kept_inline_bytes <= spare) {
             return false;
         }
         // Copying releases the data, but it starts only once the mirror has caught up.

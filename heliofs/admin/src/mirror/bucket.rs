@@ -28,7 +28,8 @@ pub struct Options {
     pub copy_limit: Option<u64>,
     /// Retry the segments that could not be copied.
     pub retry: bool,
-    /// Take over a prefix that another volume left in the bucket, and delete its objects.
+    /// Take over a prefix that another volume left in the bucket, and delete its objects. It also
+    /// replaces the replica of a mirror that does not follow its source.
     pub force: bool,
 }
 
@@ -197,7 +198,9 @@ pub async fn configure_with_mode(
                 force: options.force,
             };
             let claimed = Box::pin(claim.run()).await?;
-            emptied = claimed.is_new && known.is_some_and(|known| known.uuid == claimed.uuid);
+            if let Some(known) = known.filter(|known| known.uuid == claimed.uuid) {
+                emptied = claimed.is_new || may_be_copy(&own, known, &prefix).await;
+            }
             let uuid = claimed.uuid;
             let own = StorageConfig { uuid, ..own };
             if known.is_none_or(|known| known.uuid != own.uuid) {
@@ -231,6 +234,17 @@ pub async fn configure_with_mode(
         copy: mode,
         has_inherited_backup,
     })
+}
+
+/// Whether `place` may be a copy of the `known` replica, and lack its later objects. The marker
+/// says only whose a bucket is.
+async fn may_be_copy(place: &StorageConfig, known: &StorageConfig, prefix: &str) -> bool {
+    let is_same = async {
+        let former = Bucket::open(known, prefix, &store_options())?;
+        let bucket = Bucket::open(place, prefix, &store_options())?;
+        bucket.is_same_as(&former, &known.uuid).await
+    };
+    place.bucket != known.bucket && !matches!(is_same.await, Ok(true))
 }
 
 /// An earlier leader would ignore the request's new fields. A current one asks the other nodes.

@@ -109,6 +109,12 @@ pub async fn dump(
     // Before the records are read: what is removed from now on stays.
     if let Some(name) = &options.hold {
         hold(target, name).await?;
+        if lookup::borrows_bucket(&lookup::find(&target.cluster, &target.volume).await?) {
+            progress.note(
+                "warning: this mirror has no replica bucket, so its hold does not survive a \
+                 recovery of the source or an overrun of its log cap; hold the dump at the source instead",
+            );
+        }
     }
     let moment = unstored::Moment::new(target).await?;
     let copy = begin_copy(&moment, target, progress).await;

@@ -140,7 +140,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     }
     match verdict {
         Verdict { damaged: true, .. } => Err(Failure::damaged("the volume is damaged").hint(
-            "--repair saves what can still be read; other files must be restored or removed",
+            "--repair saves what can still be read; other files must be restored or removed; at a \
+             mirror, read the files on a mount whose token may write, which repairs the replica",
         )),
         Verdict {
             interrupted: true, ..

@@ -310,13 +310,17 @@ impl AdminService {
                 )));
             }
             let mirror = self.ctx.state.mirror(id);
+            let is_mirror = mirror.as_ref().is_some_and(|it| !it.was_handed_over());
             let loading = mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading);
             let applied = self.ctx.position_of(id);
             let complete = match ask.data {
-                true => self.complete(id)?,
+                true => self.shown_complete(id)?,
                 false => applied,
             };
-            let reached = !loading && applied >= wanted && complete >= wanted;
+            // Such a mirror may have another history than its source, with the same positions.
+            let status = self.ctx.mirrors.status(id).filter(|_| is_mirror);
+            let apart = status.filter(|it| matches!(it.doing(), Doing::Refused | Doing::Stopped));
+            let reached = !loading && apart.is_none() && applied >= wanted && complete >= wanted;
             // Copies are reported without a command of the volume, which alone would ring.
             let look_at = match ask.data {
                 true => until.min(Instant::now() + COPIES_LOOK),
@@ -328,6 +332,12 @@ impl AdminService {
                     Ok(Err(_)) => true,
                     Err(_) => look_at >= until,
                 };
+            if let Some(status) = apart.filter(|_| late && applied >= wanted) {
+                return Err(Status::failed_precondition(format!(
+                    "`{}` does not follow its source, so its position proves nothing: {}",
+                    ask.volume, status.detail
+                )));
+            }
             if reached {
                 self.await_readers(id, applied).await?;
             }
@@ -339,6 +349,19 @@ impl AdminService {
                 }));
             }
         }
+    }
+
+    /// The complete position, or the earlier one that mounts with `--mirror-read complete` still show.
+    fn shown_complete(&self, id: VolumeId) -> Result<Position, Status> {
+        let complete = self.complete(id)?;
+        let sessions = self.ctx.hub.volume(id);
+        let sessions = sessions
+            .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's sessions", &found))?;
+        let pin = sessions.and_then(|sessions| {
+            let soft = sessions.soft();
+            soft.pin().filter(|_| soft.has_pinned_stream())
+        });
+        Ok(pin.map_or(complete, |pin| pin.position().min(complete)))
     }
 
     /// Waits until no mount can miss `position` because of a read lease.

@@ -225,6 +225,17 @@ pub(super) fn copies(list: &mut List, region: &Region, volume: &Volume, status: 
             format!("mirror bucket {meta} --copy all"),
         );
     }
+    let checked = copies.check.as_ref().and_then(|it| it.last.as_ref());
+    if let Some(found) = checked.filter(|it| it.source_lost > it.source_healed)
+        && status.mirror.is_some()
+    {
+        let title = format!("The source bucket of {who} has lost objects");
+        list.add(Level::Warning, "source-lost", title).detail(format!(
+            "{} Run `heliofs fsck --repair` at the source, with the replica as --bucket2. This is \
+             shown until the mirror's next check.",
+            text::sentence(&found.reason)
+        ));
+    }
     if let Some(bucket) = volume.needs_second_bucket() {
         list.add(
             Level::Warning,

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use blockstore::{Bucket, Kind, StoreError};
 use heliofs_backup::lineage::{Adoption, Candidate, Lineage, evidence};
 use heliofs_proto::lineage::Relation;
+use heliofs_proto::mirror::Doing;
 use heliofs_proto::v1::{FormerBucket, StorageConfig, Volume};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -47,6 +48,7 @@ impl Claim<'_> {
             owner => owner?,
         };
         let Some(marked) = marked else {
+            self.expect_way_back().await?;
             return self.mark(&bucket, None).await;
         };
         let mut verdict = self.verdict(&marked).await?;
@@ -92,6 +94,36 @@ impl Claim<'_> {
                 .with_kind(ErrorKind::AlreadyExists)
                 .hint("nothing was changed; each region needs a bucket of its own")),
         }
+    }
+
+    /// A mirror adopts its former replica only while it follows. Without its source, that replica
+    /// may be the only copy, and a mistyped address would give it up.
+    async fn expect_way_back(&self) -> Result<()> {
+        let replica = self
+            .volume
+            .second
+            .as_ref()
+            .and(self.volume.storage.as_ref());
+        let Some(replica) = replica.filter(|it| it.uuid != self.new_uuid && !self.force) else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + FOLLOWS_WITHIN;
+        while Instant::now() < deadline {
+            let status = self.target.cluster.mirror_status(Some(&self.target.volume));
+            let doing = status.await?.pop().unwrap_or_default().doing();
+            if matches!(
+                doing,
+                Doing::Following | Doing::CatchingUp | Doing::Waiting | Doing::Paused
+            ) {
+                return Ok(());
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+        Err(Error::new(format!(
+            "{} would replace the replica {}, which may be the only copy while the mirror is not following its source",
+            self.own.bucket, replica.bucket
+        ))
+        .hint("nothing was changed; check the address, or add --force to give up that replica"))
     }
 
     /// Asks the lineage about the prefix, whose marker has the uuid `marked`.

@@ -43,7 +43,8 @@ pub(crate) struct Options {
     /// Retry the segments that could not be copied.
     #[arg(long)]
     retry: bool,
-    /// Take over a prefix that another volume left in the bucket, and delete its objects.
+    /// Take over a prefix that another volume left in the bucket, and delete its objects. It also
+    /// replaces the replica of a mirror that does not follow its source.
     #[arg(long)]
     force: bool,
 }

@@ -210,7 +210,7 @@ fn print_promoted(promoted: &Promoted) -> Outcome {
     ))?;
     for mount in &begun.read_only_mounts {
         output::line(format_args!(
-            "{mount} stays read-only: mount it again to write there"
+            "{mount} stays read-only if it was mounted at a mirror: mount it again to write there"
         ))?;
     }
     if !begun.forced {

@@ -95,7 +95,7 @@ async fn attach(target: &Region) -> Outcome<Session> {
     let welcome = session.welcome();
     let failure = if welcome.second.is_none() {
         Failure::new(format!("{} has no replica bucket", target.volume))
-            .hint("`heliofs mirror bucket` gives a mirror one")
+            .hint("`heliofs mirror bucket` gives a mirror one; a source needs a worker only after a failover")
     } else if welcome.read_only {
         Failure::new("a read-only token cannot copy objects into the replica bucket")
             .hint("create a token for the volume in the mirror's cluster, without --read-only")

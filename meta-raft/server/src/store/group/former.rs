@@ -9,6 +9,19 @@ use prost::Message;
 use super::{ApplyError, Group};
 use crate::store::{kept, local};
 
+/// The record that makes a copier look for a held object in the replica bucket.
+fn unchecked(former: &v1::FormerSegment, at: Position) -> v1::MissingSegment {
+    let segment = former.segment.unwrap_or_default();
+    v1::MissingSegment {
+        since: Some(at.into()),
+        length: segment.length,
+        checksum: segment.checksum,
+        look: true,
+        freed: former.is_freed.then(|| at.into()),
+        ..v1::MissingSegment::default()
+    }
+}
+
 impl Group<'_, '_> {
     pub(super) fn former(
         &self,
@@ -158,16 +171,34 @@ impl Group<'_, '_> {
             };
             former.is_stored = false;
             self.put_former(key, &former);
-            let unchecked = v1::MissingSegment {
-                since: Some(at.into()),
-                length: segment.length,
-                checksum: segment.checksum,
-                look: true,
-                freed: former.is_freed.then(|| at.into()),
-                ..v1::MissingSegment::default()
-            };
             let old = self.missing(volume, SegmentId(segment.id))?;
-            self.set_missing(volume, SegmentId(segment.id), old.as_ref(), Some(unchecked));
+            self.set_missing(
+                volume,
+                SegmentId(segment.id),
+                old.as_ref(),
+                Some(unchecked(&former, at)),
+            );
+        }
+        Ok(())
+    }
+
+    /// A load has deleted all records of missing segments, and its walk visits only live ones. A
+    /// held object that nobody looks for would be released.
+    pub(super) fn look_for_formers(
+        &mut self,
+        volume: VolumeId,
+        at: Position,
+    ) -> Result<(), ApplyError> {
+        for value in self.kept_in(volume, local::all_former(volume))?.values() {
+            let former = kept::decode_former(value)?;
+            if let Some(segment) = former.segment.filter(|_| !former.is_stored) {
+                self.set_missing(
+                    volume,
+                    SegmentId(segment.id),
+                    None,
+                    Some(unchecked(&former, at)),
+                );
+            }
         }
         Ok(())
     }

@@ -541,6 +541,7 @@ impl<'e> Group<'_, 'e> {
             begin_walk(&mut known.copies);
         }
         self.memory.volumes.insert(volume, known);
+        self.look_for_formers(volume, head.position)?;
         self.next_backup_set_without_queue(volume);
         self.swapped.insert(volume);
         self.queues_changed.insert(volume);
