@@ -424,3 +424,49 @@ fn of_two_running_copies_of_one_disk_the_one_that_falls_behind_stops() {
     mark(&original, "alone");
     backup(&original, "verify", &[]).success();
 }
+
+#[test]
+fn the_current_passphrase_outlasts_an_older_disk_and_an_older_dump() {
+    let mut cluster = one_node();
+    let [former, current] = ["former", "current"].map(|name| {
+        let path = cluster.directory.join(name);
+        fs::write(&path, format!("the {name} passphrase")).unwrap();
+        run(Command::new("chmod").arg("600").arg(&path)).success();
+        path.display().to_string()
+    });
+    let dump = cluster.directory.join("dump.json").display().to_string();
+    cluster.format_file(VOLUME, &[BACKUP, "--encrypt", "--passphrase-file", &former]);
+    on(&cluster, "dump", &[&dump]).success();
+    let opened = ["--passphrase-file", &current];
+    forget(&mut cluster, |cluster| {
+        let change = [
+            "--passphrase-file",
+            &former,
+            "--new-passphrase-file",
+            &current,
+        ];
+        on(cluster, "config", &change).success();
+        on(cluster, "config", &["--capacity", "1G"]).success();
+        mark(cluster, "later");
+        let verify = [
+            "backup",
+            "verify",
+            &bucket(cluster),
+            VOLUME,
+            opened[0],
+            opened[1],
+        ];
+        wait_for("the new catalog", WITHIN, || {
+            (cluster.run(&verify).code == 0).then_some(())
+        });
+    });
+    cluster.start_node(0);
+    wait_read_only(&cluster, COUNTED);
+    backup(&cluster, "recover", &["--in-place", opened[0], opened[1]]).success();
+    backup(&cluster, "verify", &opened).success();
+
+    cluster.kill_node(0);
+    let other = one_node();
+    on(&other, "load", &[&[&dump[..]], FORCED].concat()).success();
+    backup(&other, "verify", &opened).success();
+}

@@ -161,6 +161,16 @@ pub async fn load_with_sse(
     let second = header.second.as_ref().map(|it| second(options, it));
     let second = reachable_second(second.transpose()?, &header.prefix, progress).await;
     let contents = async { Archive::open(&storage, &header.prefix)?.contents().await }.await;
+    if let Some(later) = contents
+        .as_ref()
+        .ok()
+        .and_then(|it| later_keys(it, &header, &storage))
+    {
+        progress.note(
+            "note: the passphrase or the key has changed since the dump; the current one stays",
+        );
+        storage.encryption = Some(later);
+    }
     let fence = match (&contents, &former.access) {
         _ if drill => None,
         (Ok(contents), Some(access)) => {
@@ -191,6 +201,10 @@ pub async fn load_with_sse(
             "warning: the backup in {} may have later commits than the dump; `heliofs backup recover` keeps them",
             place.bucket
         ));
+        progress.note(
+            "warning: the loaded volume keeps its backup in its own bucket, which mounts can read; \
+             run `heliofs backup create --bucket` to separate it again",
+        );
     }
     let mut succession =
         Succession::begin(options.mode, former, survey, &bucket, &target.cluster).await?;
@@ -242,6 +256,27 @@ pub async fn load_with_sse(
         first,
         drill,
     })
+}
+
+/// The wrapped keys of a backup that is no older than the dump, if they are others. The loaded
+/// volume would replace that catalog, and the dump's passphrase may be leaked or forgotten.
+fn later_keys(
+    contents: &Contents,
+    header: &Header,
+    storage: &v1::StorageConfig,
+) -> Option<v1::Encryption> {
+    let (dumped, later) = (
+        storage.encryption.as_ref()?,
+        contents.volume().storage?.encryption?,
+    );
+    let at = Position {
+        epoch: Epoch(header.position.0),
+        seq: header.position.1,
+    };
+    let is_same_key = dumped.key_id == later.key_id
+        && (dumped.commitment.is_empty() || dumped.commitment == later.commitment);
+    let is_later = contents.windows().pop()?.last.position >= at;
+    (is_same_key && is_later && dumped.keys != later.keys).then_some(later)
 }
 
 /// Fails if a node is too old for a load. With `needs_all`, every node must confirm that it has

@@ -1,6 +1,7 @@
 //! Finds the backups in some buckets, and the newest tokens and proxy groups in them.
 
 use blockstore::object::backend::layout;
+use heliofs_backup::catalog::Contents;
 use heliofs_backup::lineage::evidence;
 use heliofs_proto::v1::{AdminObject, BackupSecrets, StorageConfig, Volume, admin_object::Is};
 use heliofs_sdk::internal::Target;
@@ -61,6 +62,26 @@ pub(super) fn is_same(one: &Volume, other: &Volume) -> bool {
     one.origin() == other.origin()
 }
 
+/// A cluster that is behind its backup may have a former passphrase, and other outdated settings.
+/// The address and the credentials stay, because they have just worked.
+fn take_later_settings(found: &mut Found, contents: &Contents) {
+    let sealed = found.secrets.as_ref().and_then(|it| it.volume.clone());
+    let has_secrets = sealed.is_some();
+    let later = sealed.unwrap_or_else(|| contents.volume()).storage;
+    let (Some(ours), Some(later)) = (&mut found.volume.storage, later) else {
+        return;
+    };
+    if ours.uuid != later.uuid {
+        return;
+    }
+    let former = std::mem::replace(ours, later);
+    (ours.bucket, ours.region) = (former.bucket, former.region);
+    (ours.access_key, ours.secret_key) = (former.access_key, former.secret_key);
+    if !has_secrets {
+        ours.read_only_credentials = former.read_only_credentials;
+    }
+}
+
 impl Backups {
     /// The backups of the named volumes, wherever their cluster says.
     pub(super) async fn of_cluster(
@@ -78,6 +99,10 @@ impl Backups {
             let mut found = Found::through(&target(cluster, name).located().await).await?;
             let part = found.current().await.map_err(failure)?;
             found.secrets = part.contents.secrets(&hash(token.secret()));
+            let head = found.volume.position.unwrap_or_default().into();
+            if (part.contents.windows().pop()).is_some_and(|it| it.last.position > head) {
+                take_later_settings(&mut found, &part.contents);
+            }
             backups.volumes.push(found);
         }
         Ok(backups)
