@@ -97,7 +97,8 @@ pub struct Options {
     pub start: Option<String>,
     /// The last key, relative to the source.
     pub end: Option<String>,
-    /// A file that records progress, so that the same job can resume. A complete run removes it.
+    /// A file that records progress, so that the same job can resume. A run that reaches the
+    /// last key removes it, even if objects have failed.
     pub checkpoint: Option<PathBuf>,
 }
 
@@ -290,7 +291,7 @@ impl Job {
         }
         // A local directory above a single file is made when the file is.
         if !options.dry_run && (destination.is_bucket() || !single) {
-            destination.create(to, &options).await?;
+            destination.create(&source, to, &options).await?;
         }
         let (cautions, single) = if single {
             let cautions = ends.check_objects(&options, &filters).await?;
@@ -333,6 +334,11 @@ impl Job {
         let summary = Arc::new(Tally::new(&source, &destination, options.dry_run, progress));
         let resumed = checkpoint.as_ref().and_then(Checkpoint::done);
         let resumed = resumed.map(str::to_owned);
+        if let Some(key) = &resumed {
+            summary.note(&format!(
+                "resuming after {key}; earlier keys are not checked again"
+            ));
+        }
         let source_links = SourceLinks::new(single.is_none().then(|| filters.clone()));
         let plan = single.unwrap_or_else(|| {
             plan(
@@ -603,11 +609,8 @@ impl Work {
         let done = self.progress.done().map(str::to_owned);
         match self.checkpoint {
             None => {}
-            Some(checkpoint)
-                if matches!(ended, Ok(End::Finished))
-                    && !limited
-                    && !self.summary.has_failures() =>
-            {
+            // The next run may come days later, so it must not skip the keys before a failed one.
+            Some(checkpoint) if matches!(ended, Ok(End::Finished)) && !limited => {
                 checkpoint.remove()?;
             }
             Some(mut checkpoint) => checkpoint.save(done.as_deref())?,

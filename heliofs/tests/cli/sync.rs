@@ -499,13 +499,14 @@ fn what_cannot_work_is_said_clearly() {
     fs::create_dir(&empty).unwrap();
     sync(&[text(&empty), &bucket, "--delete-dst"]).failure(1, "is empty");
 
-    // One object cannot be stored; it is named, the other is copied, and the run failed. A checkpoint stays before it.
+    // One object cannot be stored; it is named, the other is copied, and the run failed. No checkpoint stays.
     write(&out, "a", b"a file where a directory is needed");
     let checkpoint = scratch.path().join("checkpoint");
     let flags = [text(&tree), text(&out), "--checkpoint", text(&checkpoint)];
     let ran = sync(&flags).failure(1, "1 object could not be synchronised");
     assert!(ran.err.contains("a/b: failed: DST: "), "{}", ran.err);
     assert_eq!(fs::read(out.join("c")).unwrap(), b"2");
+    assert!(!checkpoint.exists());
     let mut json = flags.to_vec();
     json.push("--json");
     let ran = sync(&json);

@@ -17,7 +17,7 @@ use super::overlap::{Cautions, Ends};
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step, compare_seconds};
 use super::source_links::{Change, SourceLinks};
-use super::tree::{Link, Tree};
+use super::tree::{Link, Writer};
 
 /// S3 takes 10,000 parts; room for a source that grew.
 const PARTS_MAX: u64 = 9_000;
@@ -123,10 +123,9 @@ impl Copier {
             return match rules.decide(pair) {
                 Step::Skip if rules.ignore_existing => Step::Skip,
                 Step::Skip if may_be_older => Step::Check,
-                // A multipart upload has the time at which it began, so it may be the newer one.
-                Step::Skip if self.source.is_bucket() && ours.bytes != theirs.bytes => {
-                    Step::Compare
-                }
+                // A multipart upload has the time at which it began, and `cp -p` ends by setting an
+                // earlier one, so the source may be the newer one.
+                Step::Skip if ours.bytes != theirs.bytes => Step::Compare,
                 step => step,
             };
         };
@@ -191,6 +190,7 @@ impl Copier {
                 // The source's listing may turn out to be unordered or incomplete only later.
                 if self.source.find(&object.key).await?.is_none() {
                     self.check_mounts(&object.key).await?;
+                    self.check_not_dangling(&object.key).await?;
                     self.check_unlinked(&self.destination, &object.key).await?;
                     done.deleted = u64::from(self.destination.delete(object).await?);
                 }
@@ -319,6 +319,20 @@ impl Copier {
         Ok(())
     }
 
+    /// Fails if the source still has a link for `key`, whose target may only be unmounted.
+    async fn check_not_dangling(&self, key: &str) -> Result<(), Trouble> {
+        if let Some(tree) = self.source.tree()
+            && let Some(link) = tree.dangling_link(key).await?
+        {
+            let link = link.display();
+            return Err(Trouble::Failed(format!(
+                "it is not deleted, because SRC has the dangling symbolic link {link}; restore its \
+                 target, or remove it"
+            )));
+        }
+        Ok(())
+    }
+
     async fn keeps_marker(&self, object: &PlainObject) -> Result<bool, Trouble> {
         if Path::new(&object.key).ends_with(MARKER_NAME)
             && let Some(existing) = self.destination.find(&object.key).await?
@@ -435,7 +449,12 @@ impl Copier {
                 source.settle().await?;
                 sum
             }
-            (None, Some(tree)) => write(tree, object, &source, limit, &self.rules).await?,
+            (None, Some(tree)) => {
+                let created = tree.create_copy(&object.key, self.source.tree()).await;
+                let mut writer = created.map_err(in_tree)?;
+                writer.may_delete = self.rules.delete_dst;
+                write(writer, object, &source, limit).await?
+            }
             (None, None) => unreachable!("a place is a bucket or a tree"),
         };
         Ok((source.bytes(), sum))
@@ -509,28 +528,27 @@ async fn put_parts(
     Ok(parts)
 }
 
+fn in_tree(error: std::io::Error) -> Trouble {
+    Trouble::Failed(format!("DST: {error}"))
+}
+
 async fn write(
-    tree: &Tree,
+    mut writer: Writer,
     object: &PlainObject,
     source: &Reader,
     limit: Option<&RateLimit>,
-    rules: &Rules,
 ) -> Result<u32, Trouble> {
-    let at_destination = |error: std::io::Error| Trouble::Failed(format!("DST: {error}"));
     let mut sum = crc32fast::Hasher::new();
-    let created = tree.create(&object.key).await;
-    let mut writer = created.map_err(at_destination)?;
-    writer.may_delete = rules.delete_dst;
     let pieces = read(source, limit);
     futures::pin_mut!(pieces);
     while let Some(bytes) = pieces.next().await {
         let bytes = bytes?;
         sum.update(&bytes);
-        writer.write(bytes).await.map_err(at_destination)?;
+        writer.write(bytes).await.map_err(in_tree)?;
     }
     source.settle().await?;
     let committed = writer.commit(object.modified).await;
-    committed.map_err(at_destination)?;
+    committed.map_err(in_tree)?;
     Ok(sum.finalize())
 }
 

@@ -6,6 +6,7 @@ mod stat;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -88,6 +89,18 @@ fn pass_on(old: &Attr, file: &Inode) -> io::Result<()> {
         mode: Some(old.mode & 0o777),
         uid: Some(old.uid),
         gid: Some(old.gid),
+        ..AttrChange::default()
+    })
+}
+
+/// Takes the permission bits from a new inode that are not `allowed`.
+fn restrict(new: &Inode, allowed: u32) -> io::Result<()> {
+    let mode = new.attr()?.mode;
+    if mode & 0o777 & !allowed == 0 {
+        return Ok(());
+    }
+    new.set_attr(AttrChange {
+        mode: Some(mode & (allowed | 0o7000)),
         ..AttrChange::default()
     })
 }
@@ -224,12 +237,25 @@ impl Files {
         })
     }
 
-    /// Creates the next version of `path`. Returns its temporary name, unless it needs none.
-    pub(super) fn create_beside(&self, path: &Path) -> io::Result<(File, Option<PathBuf>)> {
+    /// The names of a file's extended attributes, each followed by a zero byte.
+    pub(super) fn list_xattrs(&self, path: &Path) -> io::Result<Vec<u8>> {
+        match self.volume() {
+            None => local::list_xattrs(path),
+            Some(root) => Ok(inode(root, path)?.list_xattrs()?.into()),
+        }
+    }
+
+    /// Creates the next version of `path`. Returns its temporary name, unless it needs none. If it
+    /// replaces no file, it gets only `allowed` permission bits.
+    pub(super) fn create_beside(
+        &self,
+        path: &Path,
+        allowed: u32,
+    ) -> io::Result<(File, Option<PathBuf>)> {
         let temporary = format!("{}{:032x}", names::SYNC_PREFIX, rand::random::<u128>());
         let temporary = parent(path).join(temporary);
         let Some(root) = self.volume() else {
-            let file = File::Local(local::create_like(&temporary, path)?.into());
+            let file = File::Local(local::create_like(&temporary, path, allowed)?.into());
             file.claim();
             return Ok((file, Some(temporary)));
         };
@@ -247,11 +273,15 @@ impl Files {
                 let file = created?;
                 if let Some(target) = target {
                     pass_on(&target, &file.inode)?;
+                } else if replaced.is_none_or(|it| it.kind() != FileKind::File) {
+                    restrict(&file.inode, allowed)?;
                 }
                 return Ok((File::Volume(file.into()), None));
             }
         }
-        let mode = target.or(replaced).map_or(0o666, |it| it.mode & 0o777);
+        let mode = target
+            .or(replaced)
+            .map_or(0o666 & allowed, |it| it.mode & 0o777);
         let file = File::Volume(directory.create(name(&temporary), mode)?.into());
         file.claim();
         Ok((file, Some(temporary)))
@@ -278,14 +308,27 @@ impl Files {
 
     /// Creates a directory, and those above it, so that their names outlive a power failure.
     pub(super) fn create_directory(&self, path: &Path) -> io::Result<()> {
+        self.create_directory_within(path, &|_| Ok(0o777))
+    }
+
+    /// Like [`Files::create_directory`]. Each new one gets only the permission bits that are `allowed`.
+    pub(super) fn create_directory_within(
+        &self,
+        path: &Path,
+        allowed: &dyn Fn(&Path) -> io::Result<u32>,
+    ) -> io::Result<()> {
         if self.stat(path).is_ok_and(|it| it.is_dir()) {
             return Ok(());
         }
-        if let Some(root) = self.volume() {
-            return root.create_dir_all(path);
+        if let Some(above) = path.parent() {
+            self.create_directory_within(above, allowed)?;
         }
-        self.create_directory(parent(path))?;
-        match fs::create_dir(path) {
+        let allowed = allowed(path)?;
+        if let Some(root) = self.volume() {
+            root.create_dir_all(path)?;
+            return restrict(&inode(root, path)?, allowed);
+        }
+        match fs::DirBuilder::new().mode(allowed).create(path) {
             // Another copy needs it, too.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             created => created?,

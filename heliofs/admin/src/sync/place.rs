@@ -472,11 +472,21 @@ impl Place {
     /// Makes the bucket or the directory, unless it exists.
     ///
     /// Errors: as they are for the user.
-    pub(crate) async fn create(&self, endpoint: &Endpoint, options: &Options) -> Result<()> {
+    pub(crate) async fn create(
+        &self,
+        source: &Self,
+        endpoint: &Endpoint,
+        options: &Options,
+    ) -> Result<()> {
         match &self.kind {
             Kinds::Tree(tree) => {
-                let root = tree.root().to_owned();
-                let created = tree.files().run(move |files| files.create_directory(&root));
+                let (root, source) = (tree.root().to_owned(), source.tree().cloned());
+                let created = tree.files().run(move |files| {
+                    files.create_directory_within(&root, &|path| match &source {
+                        Some(source) if path == root => source.allowed_mode(Path::new("")),
+                        _ => Ok(0o777),
+                    })
+                });
                 created.await.while_(format_args!("create {}", self.shown))
             }
             Kinds::Bucket(_) => {

@@ -197,12 +197,8 @@ impl Tally {
         }
     }
 
-    fn note(&self, line: &str) {
+    pub(super) fn note(&self, line: &str) {
         self.progress.note(&Name(line.as_bytes()).to_string());
-    }
-
-    pub(crate) fn has_failures(&self) -> bool {
-        self.summary.lock().failed > 0
     }
 
     /// Whether so many failed, and nothing succeeded.

@@ -349,6 +349,62 @@ async fn the_copy_that_replaces_a_link_is_as_private_as_its_target() {
 }
 
 #[tokio::test]
+async fn the_copy_of_a_link_outlasts_an_absence_of_its_target() {
+    let root = tempfile::tempdir().unwrap();
+    let entries = [
+        ("from/link", "-> ../disk/file"),
+        ("from/tree", "-> ../disk"),
+        ("to/link", "only"),
+        ("to/tree/deep/file", "only"),
+        ("to/removed", "old"),
+    ];
+    let rules = Rules {
+        delete_dst: true,
+        ..Rules::default()
+    };
+    assert_eq!(sync(root.path(), &entries, rules).await, 2);
+    let names = ["to/link", "to/tree/deep/file", "to/removed"];
+    assert_eq!(
+        names.map(|it| root.path().join(it).exists()),
+        [true, true, false]
+    );
+}
+
+#[tokio::test]
+async fn new_copies_are_as_private_as_their_sources() {
+    use std::os::unix::fs::PermissionsExt;
+    let root = tempfile::tempdir().unwrap();
+    fs::create_dir_all(root.path().join("from/home/keys")).unwrap();
+    fs::write(root.path().join("from/home/keys/id"), "secret").unwrap();
+    let modes = [("", 0o700), ("home/keys", 0o700), ("home/keys/id", 0o600)];
+    for (name, mode) in modes {
+        let path = root.path().join("from").join(name);
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    assert_eq!(sync(root.path(), &[], Rules::default()).await, 0);
+    for (name, mode) in modes {
+        let copy = fs::metadata(root.path().join("to").join(name)).unwrap();
+        assert_eq!(copy.permissions().mode() & 0o777, mode, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_move_keeps_a_local_file_that_has_the_metadata_of_an_object() {
+    let root = tempfile::tempdir().unwrap();
+    let object = root.path().join("from/object");
+    fs::create_dir(root.path().join("from")).unwrap();
+    fs::write(&object, "sealed").unwrap();
+    let flags = rustix::fs::XattrFlags::empty();
+    rustix::fs::setxattr(&object, "user.meta.key", b"only here", flags).unwrap();
+    let rules = Rules {
+        delete_src: true,
+        ..Rules::default()
+    };
+    assert_eq!(sync(root.path(), &[], rules).await, 1);
+    assert!(object.exists() && !root.path().join("from/file").exists());
+}
+
+#[tokio::test]
 async fn a_file_replaces_a_directory_only_if_that_has_no_files_and_may_be_deleted() {
     let root = tempfile::tempdir().unwrap();
     let entries = [("from/out", "whole"), ("to/out/year/part", "old")];

@@ -226,10 +226,7 @@ impl Tree {
     pub(super) async fn object_header(&self, key: &str) -> io::Result<Option<String>> {
         let path = self.path(key);
         let find = move |files: &Files| {
-            let Some(root) = files.volume() else {
-                return Ok(None);
-            };
-            let names = root.at(root.resolve(&path)?.ino).list_xattrs()?;
+            let names = files.list_xattrs(&path)?;
             let found = names.split(|it| *it == 0).find(|it| describes_content(it));
             Ok(found.map(|it| String::from_utf8_lossy(it).into_owned()))
         };
@@ -376,6 +373,24 @@ impl Tree {
         self.files.run(check).await
     }
 
+    /// The symbolic link among the names of `key` that leads nowhere.
+    pub(super) async fn dangling_link(&self, key: &str) -> io::Result<Option<PathBuf>> {
+        let (path, names) = (self.path(key), key.split('/').count());
+        let find = move |files: &Files| {
+            for path in path.ancestors().take(names) {
+                match files.is_link(path) {
+                    Err(error) if is_absent(&error) => {}
+                    is_link => {
+                        let dangles = is_link? && files.stat(path).is_err();
+                        return Ok(dangles.then(|| path.to_owned()));
+                    }
+                }
+            }
+            Ok(None)
+        };
+        self.files.run(find).await
+    }
+
     /// Opens a file.
     pub(crate) async fn open(&self, key: &str) -> io::Result<Reader> {
         let (tree, path) = (self.clone(), self.path(key));
@@ -401,6 +416,11 @@ impl Tree {
 
     /// Begins a file, in the directory where it will be; directories above it are created.
     pub(crate) async fn create(&self, key: &str) -> io::Result<Writer> {
+        self.create_copy(key, None).await
+    }
+
+    /// Like [`Tree::create`]. What is new admits no class of users that `source` keeps out.
+    pub(super) async fn create_copy(&self, key: &str, source: Option<&Self>) -> io::Result<Writer> {
         let path = self.path(key);
         if self.files.volume().is_some_and(|it| it.is_volume_root())
             && let Some(top) = path.iter().nth(1)
@@ -409,11 +429,16 @@ impl Tree {
             return Err(reserved(top));
         }
         let (root, detours) = (self.root.clone(), self.detours.clone());
+        let source = source.cloned();
         let create = move |files: &Files| {
+            let allowed = |path: &Path| match (&source, path.strip_prefix(&root)) {
+                (Some(source), Ok(below)) => source.allowed_mode(below),
+                _ => Ok(0o777),
+            };
             let directory = path.parent().unwrap_or(Path::new("/"));
             detours.check(files, &root, &path)?;
-            files.create_directory(directory)?;
-            let (file, temporary) = files.create_beside(&path)?;
+            files.create_directory_within(directory, &allowed)?;
+            let (file, temporary) = files.create_beside(&path, allowed(&path)?)?;
             Ok(Writer {
                 files: files.clone(),
                 file,
@@ -424,6 +449,15 @@ impl Tree {
             })
         };
         self.files.run(create).await
+    }
+
+    /// The permission bits that a new copy of the entry `below` the root may have.
+    pub(super) fn allowed_mode(&self, below: &Path) -> io::Result<u32> {
+        match self.files.stat(&self.path(&below.to_string_lossy())) {
+            // It was removed after it was opened.
+            Err(error) if is_absent(&error) => Ok(0o700),
+            stat => Ok(stat?.mode & 0o077 | 0o700),
+        }
     }
 
     /// Makes a file durable that another program may have written. Reading it from a volume has

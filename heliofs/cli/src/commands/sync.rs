@@ -121,7 +121,7 @@ pub(crate) struct Options {
     #[arg(short, long, value_name = "KEY")]
     end: Option<String>,
     /// Record progress in this file, so that the same command resumes after an interruption. A
-    /// complete run removes the file.
+    /// run that reaches the last key removes the file, even if objects have failed.
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
     #[command(flatten)]

@@ -1,31 +1,28 @@
-//! Creates a local file that admits no more users than the one that it will replace.
+//! The permissions and extended attributes of local files.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
 use rustix::io::Errno;
 
 pub(super) const ACL: &str = "system.posix_acl_access";
 
-/// Creates `path` with the access of the regular file that `replaced` leads to, if there is one.
-pub(super) fn create_like(path: &Path, replaced: &Path) -> io::Result<File> {
+/// Creates `path` with the access of the regular file that `replaced` leads to. If there is none,
+/// it gets only `allowed` permission bits.
+pub(super) fn create_like(path: &Path, replaced: &Path, allowed: u32) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create_new(true);
     let old = match fs::metadata(replaced) {
         Ok(old) if old.is_file() => old,
         Err(error) if error.kind() != io::ErrorKind::NotFound && !replaced.is_symlink() => {
             return Err(error);
         }
-        _ => return File::create_new(path),
+        _ => return options.mode(0o666 & allowed).open(path),
     };
-    let mut options = File::options();
-    let file = options
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+    let file = options.mode(0o600).open(path)?;
     // The file stays private in that case. Some file systems have no owners or modes at all.
     if let Err(error) = pass_on(&old, replaced, &file) {
         tracing::warn!(path = %replaced.display(), %error, "cannot keep the permissions of a file");
@@ -60,4 +57,14 @@ fn pass_on(old: &Metadata, replaced: &Path, file: &File) -> io::Result<()> {
         mode = (mode & 0o700) | (common << 3) | common;
     }
     file.set_permissions(Permissions::from_mode(mode))
+}
+
+pub(super) fn list_xattrs(path: &Path) -> io::Result<Vec<u8>> {
+    // XATTR_LIST_MAX
+    let mut names = vec![0; 64 << 10];
+    match listxattr(path, &mut names[..]) {
+        Err(Errno::NOTSUP) => names.clear(),
+        length => names.truncate(length?),
+    }
+    Ok(names)
 }
