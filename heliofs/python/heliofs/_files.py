@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import io
 import operator
@@ -320,9 +321,11 @@ class Writer(io.RawIOBase):
         # fsspec.open, pandas and text wrappers call close() instead of passing on __exit__.
         elif (exception := self._exception()) is not None:
             self.discard()
-            if isinstance(exception, SILENT_EXCEPTIONS):
-                _warn(self.path, f"was closed during {exception!r}, so its writes are discarded")
             exception.add_note(f"The writes to helio://{self.path} were discarded.")
+            # A handler shows no note. A filter that raises the warning must not replace the exception.
+            if self._position or isinstance(exception, SILENT_EXCEPTIONS):
+                with contextlib.suppress(RuntimeWarning):
+                    _warn(self.path, f"was closed during {exception!r}, so its writes are discarded")
             try:
                 # Returning would tell a caller who handles the exception that the file is stored.
                 raise exception

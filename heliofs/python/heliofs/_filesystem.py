@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import functools
+import math
 import os
+import shutil
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
@@ -332,6 +334,15 @@ class HelioFileSystem(AbstractFileSystem):  # type: ignore[misc]
             # A recursive `copy` would take that error for a source that is gone, and go on.
             message = "a directory above the target is missing, or is a dangling link"
             raise OSError(errno.ENOTDIR, message, path2) from error
+
+    def get_file(self, rpath: str, lpath: Any = None, *args: Any, **kwargs: Any) -> None:
+        """Downloads a file. The target must not be that file on a mount, which would be emptied."""
+        if isinstance(lpath, str | os.PathLike) and os.path.isfile(lpath):
+            local, info = os.stat(lpath), self.info(rpath)
+            is_alike = (local.st_ino, local.st_size) == (info["ino"], info["size"])
+            if is_alike and math.isclose(local.st_mtime, info["mtime"], rel_tol=0, abs_tol=1e-6):
+                raise shutil.SameFileError(f"{lpath} is helio://{info['name']} on a mount")
+        super().get_file(rpath, lpath, *args, **kwargs)
 
     def put_file(
         self,

@@ -500,3 +500,11 @@ def test_a_copy_replaces_its_target_atomically(fs, other, root):
         fs.cp_file(f"{root}/a", f"{root}/b")
         assert reader.read() == b"old"
     assert other.cat(f"{root}/b") == DATA
+
+
+def test_a_handled_exception_warns_of_the_data_that_it_discards(fs, root):
+    warns = pytest.warns(RuntimeWarning, match="discarded")
+    with warns, pytest.raises(EOFError), fs.open(f"{root}/a", "wb") as file:
+        file.write(b"record")
+        raise EOFError
+    assert not fs.exists(f"{root}/a")

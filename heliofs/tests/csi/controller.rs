@@ -37,6 +37,33 @@ fn quotas(cluster: &Cluster) -> Vec<i64> {
     limits.filter(|limit| *limit != 0).collect()
 }
 
+#[test]
+fn an_expansion_raises_a_quota_that_is_below_the_usage() {
+    let (cluster, controller) = (cluster(&[]), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    let volume = controller.create(creation("claim", 8 * MIB, &admin));
+    let id = volume.unwrap().volume_id;
+    with_files(&cluster, async |files| {
+        let path = "/kubernetes/claim/data/file";
+        files.write(path, vec![1; 3 << 20]).await.unwrap();
+    });
+    let url = cluster.volume_url(VOLUME);
+    let lower = [
+        "quota",
+        "set",
+        &url,
+        "/kubernetes/claim",
+        "--capacity",
+        "1M",
+    ];
+    cluster.run(&lower).success();
+    let expanded = controller.expand(&id, range(2 * MIB, 0), &admin);
+    assert_eq!(
+        (expanded.unwrap(), quotas(&cluster)),
+        (2 * MIB, vec![2 * MIB])
+    );
+}
+
 fn with_files<T>(cluster: &Cluster, work: impl AsyncFnOnce(&Volume) -> T) -> T {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let config = Config::new(Token::from_file(&cluster.token_file).unwrap());

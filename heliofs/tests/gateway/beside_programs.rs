@@ -269,3 +269,65 @@ fn a_listing_does_not_depend_on_a_link_whose_target_cannot_be_flushed() {
     outage.end();
     mount.unmount();
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_prefix_through_a_link_to_a_directory_never_lists_as_empty() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    fs::create_dir_all(mount.join("bucket/run/deep")).unwrap();
+    fs::write(mount.join("bucket/run/deep/model"), "weights").unwrap();
+    symlink("run", mount.join("bucket/latest")).unwrap();
+    symlink("run/deep/model", mount.join("bucket/file")).unwrap();
+    let list = |prefix| gateway.ask("GET", &format!("bucket?list-type=2&prefix={prefix}"), &[]);
+    for prefix in ["latest%2F", "latest%2Fdeep%2Fmo"] {
+        expect(list(prefix), 400, &["symbolic link"]);
+    }
+    for prefix in ["file%2F", "missing%2F", "run%2Fother"] {
+        expect(list(prefix), 200, &["<KeyCount>0<"]);
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_file_is_not_copied_onto_its_name_in_a_share() {
+    let (cluster, mount) = volume();
+    fs::create_dir(mount.join("bucket/in")).unwrap();
+    fs::write(mount.join("bucket/in/only"), "data").unwrap();
+    let shares = ["--share", "inbox=/bucket/in", "--share", "top=/bucket"];
+    let gateway = Gateway::of(&cluster, VOLUME, &shares);
+    let copy = |key| gateway.ask("PUT", key, &["x-amz-copy-source: /inbox/only"]);
+    expect(copy("top/in/only"), 400, &["the same file"]);
+    expect(copy("top/in/other"), 200, &["CopyObjectResult"]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_client_deletes_nothing_from_the_trash() {
+    let (cluster, mount) = volume();
+    let config = ["config", &cluster.volume_url(VOLUME), "--trash-days", "1"];
+    cluster.run(&config).success();
+    let gateway = Gateway::of(&cluster, VOLUME, &["--share", "all=/"]);
+    fs::write(mount.join("bucket/file"), "data").unwrap();
+    assert_eq!(gateway.ask("DELETE", "all/bucket/file", &[]).0, 204);
+    let only = |path: &Path| fs::read_dir(path).unwrap().next().unwrap().unwrap().path();
+    let kept = only(&only(&mount.join(".trash")));
+    let key = kept.strip_prefix(&mount.path).unwrap().display();
+    assert_eq!(gateway.ask("DELETE", &format!("all/{key}"), &[]).0, 403);
+    assert!(kept.exists());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_plus_in_the_source_of_a_copy_is_a_space() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    for name in ["a b", "a+b"] {
+        fs::write(mount.join("bucket").join(name), name).unwrap();
+    }
+    for (source, name) in [("a+b", "a b"), ("a%20b", "a b"), ("a%2Bb", "a+b")] {
+        let header = format!("x-amz-copy-source: bucket/{source}");
+        assert_eq!(gateway.ask("PUT", "bucket/copy", &[&header]).0, 200);
+        assert_eq!(gateway.ask("GET", "bucket/copy", &[]).1, name);
+    }
+}

@@ -113,6 +113,7 @@ impl Objects {
                 uid: owner.0,
                 gid: owner.1,
                 pid: std::process::id(),
+                is_program: true,
                 ..v1::Caller::default()
             },
         }
@@ -185,6 +186,22 @@ impl Objects {
             true => Err(Error::NoBucket),
             false => Ok(vec![Bytes::from(bucket.to_owned())]),
         }
+    }
+
+    /// Rejects a copy between two names that a share gives one file. A client that moves the file
+    /// would delete it next.
+    pub(crate) fn check_copy(&self, from: (&str, &str), to: (&str, &str)) -> Result<(), Error> {
+        let path = |(bucket, key): (&str, &str)| -> Result<Vec<u8>, Error> {
+            let mut names = self.base(bucket)?;
+            names.push(Bytes::copy_from_slice(key.as_bytes()));
+            Ok(names.join(&b'/'))
+        };
+        if from != to && path(from)? == path(to)? {
+            return Err(Error::BadName(
+                "the source and the destination are the same file in two buckets",
+            ));
+        }
+        Ok(())
     }
 
     /// The directory that a bucket is.

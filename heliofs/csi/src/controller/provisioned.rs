@@ -376,7 +376,11 @@ async fn remove(backend: &Backend, outer: &Outer) -> Outcome {
 pub(super) async fn expand(backend: &Backend, id: &VolumeId, capacity: Capacity) -> Outcome<u64> {
     backend.require_writable("expand a volume")?;
     let outer = require(backend, id).await?;
-    let original = limits_of(backend, &outer).await?;
+    let quota = quota(backend, outer.ino).await?;
+    let original = Limits {
+        bytes: quota.bytes_max,
+        inodes: quota.inodes_max,
+    };
     let mut limits = match original.bytes {
         // It was created without a capacity, or restored from the trash.
         0 => Limits::of(capacity.quota()),

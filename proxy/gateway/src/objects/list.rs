@@ -5,7 +5,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::names::is_internal;
 use heliofs_proto::v1::{self, FileKind};
 
-use super::{Error, Object, Objects, name};
+use super::{Error, Key, Object, Objects, name};
 
 /// Keys of one question to the cluster: a page of S3, and one that tells whether there are more.
 const KEYS: usize = 1001;
@@ -137,10 +137,34 @@ impl Objects {
                 page.prefixes.extend(group.map(str::to_owned));
             }
             if found.next.is_empty() {
+                if page.count() == 0 {
+                    self.reject_linked_prefix(bucket, &ask.prefix).await?;
+                }
                 return Ok(page);
             }
             let shown = page.prefixes.last().map(|group| behind(group));
             after = found.next.max(shown.unwrap_or_default()).max(skipped);
+        }
+    }
+
+    /// A listing enters no link to a directory, although reads do. An empty result would make
+    /// clients delete their copies of those files.
+    async fn reject_linked_prefix(&self, bucket: &str, prefix: &str) -> Result<(), Error> {
+        let Some((Ok(key), end)) = prefix.rfind('/').map(|at| (Key::parse(&prefix[..=at]), at))
+        else {
+            return Ok(());
+        };
+        let path = [self.base(bucket)?, key.names].concat().join(&b'/');
+        let found = self.session().find_listed(Ino::ROOT, path.into()).await?;
+        if found.attrs.last().map(v1::Attr::kind) != Some(FileKind::Symlink) {
+            return Ok(());
+        }
+        match self.look_up(bucket, &prefix[..=end]).await {
+            Err(Error::NotFound) => Ok(()),
+            Err(error) => Err(error),
+            Ok(_) => Err(Error::BadName(
+                "the prefix leads through a symbolic link: list the directory that it points to",
+            )),
         }
     }
 

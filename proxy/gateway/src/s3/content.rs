@@ -164,6 +164,7 @@ impl Answers {
     pub(super) async fn source(
         &self,
         source: &CopySource,
+        destination: (&str, &str),
         reading: Reading,
     ) -> S3Result<(Object, String)> {
         let CopySource::Bucket {
@@ -176,6 +177,8 @@ impl Answers {
         };
         check_version(version_id.as_deref())?;
         let object = self.find(bucket, key).await?;
+        let checked = self.objects.check_copy((bucket, key), destination);
+        checked.map_err(refusal)?;
         reading.check_source(&object)?;
         Ok((object, format!("{bucket}/{key}")))
     }
@@ -198,7 +201,9 @@ impl Answers {
         let replaces = is_replaced(ask.metadata_directive.as_ref().map(|it| it.as_str()))?;
         let retags = is_replaced(ask.tagging_directive.as_ref().map(|it| it.as_str()))?;
         let given = given!(ask, &request.headers).keep()?;
-        let (mut source, from) = self.source(&ask.copy_source, reading).await?;
+        let (mut source, from) = self
+            .source(&ask.copy_source, (&ask.bucket, &ask.key), reading)
+            .await?;
         let is_itself = from == format!("{}/{}", ask.bucket, ask.key);
         if is_itself && !replaces {
             return Err(s3_error!(

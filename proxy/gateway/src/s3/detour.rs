@@ -77,11 +77,13 @@ fn unparsable(headers: &HeaderMap) -> impl Iterator<Item = &'static str> {
     })
 }
 
-/// The bucket of a copy's source if s3s rejects its name, and a header without that name.
+/// The bucket of a copy's source if s3s rejects its name, and a header without that name. The same
+/// goes for a source with `+`, which S3 takes for a space and s3s does not.
 fn unusual_source(headers: &HeaderMap) -> Option<(String, HeaderValue)> {
     let source = headers.get("x-amz-copy-source")?.to_str().ok()?;
     let (path, query) = source.split_at(source.find("?versionId=").unwrap_or(source.len()));
-    let path = unescape(path).filter(|_| CopySource::parse(source).is_err())?;
+    let is_unusual = path.contains('+') || CopySource::parse(source).is_err();
+    let path = unescape(&path.replace('+', " ")).filter(|_| is_unusual)?;
     let (bucket, key) = path.strip_prefix('/').unwrap_or(&path).split_once('/')?;
     let header = format!("placeholder/{}{query}", escape(key));
     Some((bucket.to_owned(), header.parse().ok()?))

@@ -75,7 +75,9 @@ impl Answers {
         let (ask, reading) = (request.input, Reading::of_source(&request.headers)?);
         let number = number(ask.part_number)?;
         let upload = self.upload(&ask.bucket, &ask.key, &ask.upload_id).await?;
-        let (source, ..) = self.source(&ask.copy_source, reading).await?;
+        let (source, ..) = self
+            .source(&ask.copy_source, (&ask.bucket, &ask.key), reading)
+            .await?;
         let range = match &ask.copy_source_range {
             None => 0..source.attr.size,
             Some(text) => {

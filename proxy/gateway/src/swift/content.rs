@@ -312,6 +312,8 @@ impl Swift {
         (container, name): (&str, &str),
     ) -> Answer {
         let object = self.find(from, of_name).await?;
+        self.objects
+            .check_copy((from, of_name), (container, name))?;
         let given = kept(asking)?;
         let is_fresh = asking
             .header("x-fresh-metadata")
