@@ -216,6 +216,11 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "Where a mount that was started as `heliofs` finds its program for an upgrade.",
             ),
             (
+                "LD_LIBRARY_PATH",
+                "A mount passes on only the directories of the libraries that it has loaded. A \
+                 worker that searched the mount would wait for itself.",
+            ),
+            (
                 "HELIOFS_BACKGROUND_BUCKETS HELIOFS_BACKGROUND_CHILD HELIOFS_BACKGROUND_TOKEN",
                 "A mount passes these to its background process. Do not set them.",
             ),
