@@ -325,7 +325,9 @@ class Writer(io.RawIOBase):
             # A handler shows no note. A filter that raises the warning must not replace the exception.
             if self._position or isinstance(exception, SILENT_EXCEPTIONS):
                 with contextlib.suppress(RuntimeWarning):
-                    _warn(self.path, f"was closed during {exception!r}, so its writes are discarded")
+                    _warn(
+                        self.path, f"was closed during {exception!r}, so its writes are discarded"
+                    )
             try:
                 # Returning would tell a caller who handles the exception that the file is stored.
                 raise exception
