@@ -328,6 +328,7 @@ fn a_plus_in_the_source_of_a_copy_is_a_space() {
     for (source, name) in [("a+b", "a b"), ("a%20b", "a b"), ("a%2Bb", "a+b")] {
         let header = format!("x-amz-copy-source: bucket/{source}");
         assert_eq!(gateway.ask("PUT", "bucket/copy", &[&header]).0, 200);
-        assert_eq!(gateway.ask("GET", "bucket/copy", &[]).1, name);
+        let (_, answer) = gateway.ask("GET", "bucket/copy", &[]);
+        assert!(answer.ends_with(&format!("\r\n\r\n{name}")), "{answer}");
     }
 }
