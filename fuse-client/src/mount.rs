@@ -39,12 +39,12 @@ use heliofs_vfs::shutdown::Shutdown;
 pub use heliofs_vfs::shutdown::{Unstored, listed};
 use heliofs_vfs::write::staging::StagingError;
 #[doc(hidden)]
-#[doc(hidden)]
 pub use libraries::use_own_libraries;
 use meta_client::Session;
 use nix::errno::Errno as Sys;
 use nix::mount::{MntFlags, umount2};
 use table::mounted_at;
+#[doc(hidden)]
 pub use table::{Containing, containing, mount_points_below, mount_points_of};
 use tokio::sync::{oneshot, watch};
 
