@@ -117,7 +117,7 @@ async fn closing_a_volume_reports_a_dropped_file_that_did_not_fit() {
     let cluster = with_quota().await;
     let volume = open(&cluster).await;
     let file = volume.create("small/dropped").await.unwrap();
-    file.append(noise(2 << 20, 1)).await.unwrap();
+    file.write_at(0, noise(2 << 20, 1)).await.unwrap();
     drop(file);
     assert_close_reports(volume, "small/dropped").await;
 
@@ -138,7 +138,7 @@ async fn writes_that_were_given_up_are_reported_as_lost_until_the_file_is_trunca
     let volume = open_with(&cluster, settings).await.unwrap();
     let lose = async |path: &str| {
         let file = volume.create(path).await.unwrap();
-        file.append(noise(1 << 20, 1)).await.unwrap();
+        file.write_at(0, noise(1 << 20, 1)).await.unwrap();
         let is_lost = async || kind(file.sync().await) == ErrorKind::DataLost;
         eventually("the loss", is_lost).await;
         file
@@ -163,7 +163,7 @@ async fn a_directory_is_not_published_with_a_dropped_file_that_did_not_fit() {
     let volume = open(&cluster).await;
     volume.create_dir("small/new").await.unwrap();
     let file = volume.create("small/new/large").await.unwrap();
-    file.append(noise(2 << 20, 1)).await.unwrap();
+    file.write_at(0, noise(2 << 20, 1)).await.unwrap();
     drop(file);
     // The first attempt may be the one that flushes the file. The others find it rejected.
     for from in ["small/new", "/small/new/", "./small/new"] {
@@ -186,7 +186,7 @@ async fn a_loss_is_reported_until_the_truncation_has_committed() {
     let url = format!("helio://{}/{VOLUME}", link.address());
     let volume = Volume::open(&url, settings).await.unwrap();
     let file = volume.create("small/lost").await.unwrap();
-    file.append(noise(1 << 20, 1)).await.unwrap();
+    file.write_at(0, noise(1 << 20, 1)).await.unwrap();
     let is_lost = async || kind(file.sync().await) == ErrorKind::DataLost;
     eventually("the loss", is_lost).await;
     // Once the old handle stops reporting the loss, the truncation needs the cluster no more.
@@ -267,4 +267,24 @@ fn an_open_volume_picks_up_rotated_bucket_credentials() {
         assert!(reader.read("after").await.unwrap() == data);
         reader.close().await.unwrap();
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn an_append_that_does_not_fit_blocks_nobody_and_is_not_stored_later() {
+    let cluster = with_quota().await;
+    let (volume, other) = (open(&cluster).await, open(&cluster).await);
+    volume
+        .write("small/filler", noise(200_000, 1))
+        .await
+        .unwrap();
+    let file = volume.create("small/log").await.unwrap();
+    file.append("first").await.unwrap();
+    let appended = file.append(noise(100_000, 2)).await;
+    assert_eq!(kind(appended), ErrorKind::QuotaExceeded);
+    assert_eq!(other.read("small/log").await.unwrap(), "first");
+    volume.write("small/filler", "").await.unwrap();
+    file.append(noise(100_000, 2)).await.unwrap();
+    file.close().await.unwrap();
+    assert_eq!(other.read("small/log").await.unwrap().len(), 100_005);
 }

@@ -18,7 +18,7 @@ async fn with_directories() -> (Cluster, Volume) {
 /// Drops a file after the quota has rejected its writes, without a close that would report that.
 async fn drop_rejected(volume: &Volume, path: &str) {
     let file = volume.create(path).await.unwrap();
-    file.append(noise(2 << 20, 1)).await.unwrap();
+    file.write_at(0, noise(2 << 20, 1)).await.unwrap();
     assert_eq!(kind(file.sync().await), ErrorKind::QuotaExceeded);
 }
 
@@ -59,7 +59,7 @@ async fn a_rejected_file_is_found_after_its_ancestor_was_renamed() {
     let (_cluster, volume) = with_directories().await;
     let file = volume.create("small/new/sub/large").await.unwrap();
     volume.rename("small/new", "small/moved").await.unwrap();
-    file.append(noise(2 << 20, 1)).await.unwrap();
+    file.write_at(0, noise(2 << 20, 1)).await.unwrap();
     assert_eq!(kind(file.sync().await), ErrorKind::QuotaExceeded);
     drop(file);
     assert_not_published(&volume, "small/moved").await;

@@ -25,9 +25,10 @@ pub(crate) enum Attempt {
 }
 
 impl Kernel {
-    /// Nobody would get the error for a mapped page, and the library's `close` returns its own.
+    /// Nobody would get the error for a mapped page, and the library's `close` returns its own. A
+    /// rejected append must not stay in the buffer, though, because its caller will repeat it.
     pub(super) fn must_fit(&self, how: WriteHow, data: &[u8]) -> bool {
-        how.uid.is_some() && !data.is_empty() && self.refresher.is_mounted()
+        how.uid.is_some() && !data.is_empty() && (how.append || self.refresher.is_mounted())
     }
 
     /// Follows a write that could not be buffered. Returns its length if it is done, or `None` if
