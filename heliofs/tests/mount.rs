@@ -1,6 +1,7 @@
 //! Mounts: POSIX behaviour, consistency between mounts, and the safety of unflushed data.
 
 pub(crate) mod appends;
+mod asynchronous;
 mod batched_data;
 mod clone;
 mod committed;

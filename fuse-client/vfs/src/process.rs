@@ -64,6 +64,17 @@ fn has_noappend(call: &str) -> bool {
     is_pwritev2 && flags.is_some_and(|it| it & libc::RWF_NOAPPEND as u64 != 0)
 }
 
+/// Whether a thread's process is known to have an io_uring or AIO context. It may wait for a page
+/// fault of that process.
+pub(crate) fn has_asynchronous_io(thread: u32) -> bool {
+    read(thread, "maps").is_some_and(|it| it.contains("[io_uring]") || it.contains("/[aio]"))
+}
+
+/// Whether Landlock may restrict a thread. That takes this flag, or else CAP_SYS_ADMIN.
+pub(crate) fn may_be_sandboxed(thread: u32) -> bool {
+    status(thread, "NoNewPrivs:").is_none_or(|flag| flag != [0])
+}
+
 const CAP_CHOWN: u32 = 0;
 const CAP_DAC_OVERRIDE: u32 = 1;
 const CAP_FOWNER: u32 = 3;

@@ -28,7 +28,7 @@ def check(name):
     assert open(f'{there}/{name}', 'rb').read() == b'x' * SIZE, name
 ";
 
-fn on_two_hosts(script: &str) {
+pub(super) fn on_two_hosts(script: &str) {
     with_options("flush-age=60s,upload-limit=1M", script);
 }
 

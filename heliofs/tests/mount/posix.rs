@@ -854,3 +854,22 @@ fn open_flags_mean_what_they_say() {
     direct.read_exact_at(&mut buffer, 0).unwrap();
     assert_eq!(&buffer, b"aabbb");
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_sandbox_that_may_only_read_truncates_nothing() {
+    super::mappings::on_two_hosts(
+        "
+import struct
+open('file', 'w').write('kept')
+assert libc.prctl(38, 1, 0, 0, 0) == 0  # PR_SET_NO_NEW_PRIVS
+# A Landlock ruleset that allows neither WRITE_FILE nor TRUNCATE. Without Landlock, the flag suffices.
+libc.syscall(446, libc.syscall(444, struct.pack('Q', 1 << 1 | 1 << 14), ctypes.c_size_t(8), 0), 0)
+try:
+    os.open('file', os.O_RDONLY | os.O_TRUNC)
+    sys.exit('the open has succeeded')
+except PermissionError:
+    assert open(f'{there}/file').read() == 'kept'
+",
+    );
+}

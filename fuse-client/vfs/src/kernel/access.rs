@@ -3,6 +3,8 @@
 //! The kernel has checked only the directory, or the former mode. ESTALE makes it start over,
 //! but only once, and the race can repeat. The mount therefore checks the file itself.
 
+use std::time::Instant;
+
 use heliofs_proto::v1;
 
 use super::Kernel;
@@ -11,7 +13,9 @@ use super::refresh::Caching;
 use crate::cache::coherence::view::{Access, access};
 use crate::errno::{Errno, FsResult};
 use crate::names::xattr::ACL_ACCESS;
-use crate::process::{groups_of, maps_user, overrides_permissions};
+use crate::process::{
+    groups_of, has_asynchronous_io, maps_user, may_be_sandboxed, overrides_permissions,
+};
 use crate::types::Caller;
 
 /// Tags of ACL entries. Source: linux/posix_acl.h.
@@ -28,6 +32,12 @@ impl Kernel {
         can_map_direct: bool,
         caller: Caller,
     ) -> FsResult<Caching> {
+        // The kernel asks Landlock about the truncation only after this reply, and it has checked no
+        // right to write either. POSIX leaves these flags undefined.
+        if how.truncate && flags & libc::O_ACCMODE == libc::O_RDONLY && may_be_sandboxed(caller.pid)
+        {
+            return Err(Errno::ACCESS);
+        }
         let checked = self.cx.coherence.views.of(ino).access;
         let recheck = || Box::pin(self.recheck(ino, checked, (how, flags), caller));
         if caller.uid != 0 && how.truncate {
@@ -44,7 +54,8 @@ impl Kernel {
         if is_first && how.write && !self.cx.holds_write_lease(ino) {
             self.cx.coherence.views.of(ino).is_contended = true;
         }
-        let caching = self.refresher.opened(ino, opened, flags, can_map_direct);
+        let may_read_direct = can_map_direct && self.may_read_direct(ino, flags, caller).await;
+        let caching = self.refresher.opened(ino, opened, flags, may_read_direct);
         let mut result = self.refresher.revalidate(ino).await;
         if result.is_ok() && caller.uid != 0 && !how.truncate {
             result = recheck().await;
@@ -53,6 +64,19 @@ impl Kernel {
             Box::pin(self.release(opened.handle)).await?;
         }
         result.map(|()| caching)
+    }
+
+    /// Whether a handle is to read past the page cache, because another host is changing the file.
+    /// Recent kernels then give an asynchronous read neither a current size nor a new position.
+    async fn may_read_direct(&self, ino: u64, flags: i32, caller: Caller) -> bool {
+        let is_shared = self.cx.coherence.views.of(ino).is_shared(Instant::now());
+        if flags & (libc::O_ACCMODE | libc::O_TRUNC) != libc::O_RDONLY || !is_shared {
+            return false;
+        }
+        let look = move || !has_asynchronous_io(caller.pid);
+        let looked = self.cx.runtime.spawn_blocking(look).await;
+        // The task fails only when the mount is ending.
+        looked.unwrap_or(false)
     }
 
     /// Makes the kernel repeat an open that it has `checked` against outdated permissions.

@@ -24,14 +24,14 @@ pub struct Caching {
 }
 
 impl Refresher {
-    /// Records a handle that was opened with `flags`. `can_map_direct` says whether the kernel
-    /// allows shared mappings of direct handles.
+    /// Records a handle that was opened with `flags`. `may_read_direct` says whether it is a
+    /// read-only one that should bypass the page cache.
     pub(crate) fn opened(
         &self,
         ino: u64,
         opened: Opened,
         flags: i32,
-        can_map_direct: bool,
+        may_read_direct: bool,
     ) -> Caching {
         self.cx.coherence.cache.retain_pages(ino);
         let (mode, now) = (flags & libc::O_ACCMODE, Instant::now());
@@ -53,10 +53,7 @@ impl Refresher {
                 _ => view.add_writer(opened.handle, Writer::Mappable),
             }
             // Mapping a direct handle drops all pages, also those that a database is writing.
-            let reads_beside_others = mode == libc::O_RDONLY
-                && can_map_direct
-                && view.is_shared(now)
-                && !view.has_writer(Writer::Mappable);
+            let reads_beside_others = may_read_direct && !view.has_writer(Writer::Mappable);
             appends_beside_others || reads_beside_others
         });
         let coherence = &self.cx.coherence;
