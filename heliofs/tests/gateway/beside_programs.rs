@@ -332,3 +332,39 @@ fn a_plus_in_the_source_of_a_copy_is_a_space() {
         assert!(answer.ends_with(&format!("\r\n\r\n{name}")), "{answer}");
     }
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_copy_of_a_private_file_is_private_also_if_it_is_made_in_parts() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let field = |(_, text): (u16, String), name: &str| {
+        let value = text.split(&format!("{name}>")).nth(1).expect(&text);
+        value.trim_end_matches("</").to_owned()
+    };
+    for (given, wanted) in [(0o400, 0o600), (0o750, 0o640), (0o666, 0o644)] {
+        let path = |kind: &str| format!("bucket/{kind}-{given:o}");
+        fs::write(mount.join(path("source")), "secret").unwrap();
+        fs::set_permissions(mount.join(path("source")), Permissions::from_mode(given)).unwrap();
+        let source = format!("x-amz-copy-source: {}", path("source"));
+        expect(gateway.ask("PUT", &path("whole"), &[&source]), 200, &[]);
+
+        let parts = path("parts");
+        let id = field(
+            gateway.ask("POST", &format!("{parts}?uploads="), &[]),
+            "UploadId",
+        );
+        let part = format!("{parts}?partNumber=1&uploadId={id}");
+        let etag = field(gateway.ask("PUT", &part, &[&source]), "ETag");
+        let list = format!(
+            "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>\
+             </CompleteMultipartUpload>"
+        );
+        let completed = gateway.ask_with("POST", &format!("{parts}?uploadId={id}"), &["-d", &list]);
+        expect(completed, 200, &["CompleteMultipartUploadResult"]);
+        for copy in ["whole", "parts"].map(|kind| mount.join(path(kind))) {
+            let mode = File::open(&copy).unwrap().metadata().unwrap().mode();
+            assert_eq!(mode & 0o777, wanted, "{copy:?}");
+        }
+    }
+}

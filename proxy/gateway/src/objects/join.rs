@@ -8,10 +8,19 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, command::Op};
 
 use super::parts::{no_upload, random_name};
+use super::put::mode_of_copy;
 use super::{Error, New, Object, Objects};
 
 /// Ranges that are shared at once.
 const AT_ONCE: usize = 32;
+
+/// A file that has all its bytes, and no key yet.
+pub(super) struct Joined {
+    pub(super) directory: Ino,
+    pub(super) name: Bytes,
+    /// What it gets unless it replaces a file. 0 is the default.
+    pub(super) mode: u32,
+}
 
 impl Objects {
     /// Puts an object of parts of others that are too many for one command.
@@ -30,33 +39,37 @@ impl Objects {
         let etag = etag.unwrap_or_default();
         let put = async {
             let joined = self.joined(upload.ino, "joined", sources).await?;
-            self.put_joined(bucket, key, upload.ino, joined, etag, new)
-                .await
+            let file = Joined {
+                directory: upload.ino,
+                name: joined,
+                mode: mode_of_copy(sources.iter().map(|(source, _)| source.mode)),
+            };
+            self.put_joined(bucket, key, file, etag, new).await
         };
         let put = put.await;
         self.remove_upload(bucket, &upload).await?;
         put
     }
 
-    /// Gives the file `joined` of `directory` its key.
+    /// Gives a joined file its key.
     pub(super) async fn put_joined(
         &self,
         bucket: &str,
         key: &str,
-        directory: Ino,
-        joined: Bytes,
+        file: Joined,
         etag: String,
         new: &New<'_>,
     ) -> Result<Object, Error> {
         let put = v1::Put {
-            from_parent: directory.0,
-            from_name: joined.clone(),
+            from_parent: file.directory.0,
+            from_name: file.name.clone(),
+            mode: file.mode,
             etag: new.record(&etag),
             ..v1::Put::default()
         };
         let placed = self.place(bucket, key, put, new).await;
         if placed.is_err() {
-            self.discard(directory, joined).await;
+            self.discard(file.directory, file.name).await;
         }
         Ok(placed?)
     }

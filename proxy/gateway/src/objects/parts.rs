@@ -12,7 +12,8 @@ use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use md5::{Digest, Md5};
 use meta_client::ClientError;
 
-use super::put::{Condition, NO_BYTES};
+use super::join::Joined;
+use super::put::{Condition, NO_BYTES, mode_of_copy};
 use super::{Error, Key, New, Object, Objects, Written, name};
 
 /// Least bytes of a part that is not the last. Source: the limit of S3.
@@ -26,6 +27,9 @@ const KEY: &str = "object.key";
 
 /// See [`Upload::sum`]; an attribute, too.
 const SUM: &str = "object.sum";
+
+/// An attribute for each private source of a part begins like this, and ends with an octal mode.
+const MODE: &str = "object.mode.";
 
 /// Uploads that are looked at at once.
 const AT_ONCE: usize = 32;
@@ -296,6 +300,15 @@ impl Objects {
             range.end,
         );
         let etag = name::hex(&Md5::digest(format!("{of:?}")));
+        let mode = mode_of_copy([source.attr.mode]);
+        if mode != 0 {
+            let note = Op::SetXattr(v1::SetXattr {
+                ino: upload.ino.0,
+                name: format!("user.{MODE}{mode:o}").into(),
+                ..v1::SetXattr::default()
+            });
+            self.change(note).await.map_err(no_upload)?;
+        }
         let joined = self
             .joined(upload.ino, "joined", &[(source.attr, range)])
             .await?;
@@ -383,15 +396,21 @@ impl Objects {
             .map(|part| (part.attr, 0..part.attr.size))
             .collect();
         let sizes = sizes(parts.iter().map(|part| part.attr.size));
+        let noted = |name: &str| u32::from_str_radix(name.strip_prefix(MODE)?, 8).ok();
+        let meta = upload.meta.clone().into_iter();
         let new = New {
-            meta: upload.meta.clone().into_iter().collect(),
+            meta: meta.filter(|(name, _)| noted(name).is_none()).collect(),
             sums: format!("{sizes} {sums}").trim().to_owned(),
             only_if,
         };
         let etag = joined_etag(parts.iter().map(|part| &part.etag[..]));
         // The cluster knows by this prefix that the file takes the place of the upload's parts.
-        let whole = self.joined(upload.ino, "whole", &sources).await?;
-        let put = self.put_joined(bucket, &upload.key, upload.ino, whole, etag, &new);
+        let whole = Joined {
+            directory: upload.ino,
+            name: self.joined(upload.ino, "whole", &sources).await?,
+            mode: mode_of_copy(upload.meta.keys().filter_map(|name| noted(name))),
+        };
+        let put = self.put_joined(bucket, &upload.key, whole, etag, &new);
         let object = put.await?;
         self.remove_upload(bucket, upload).await?;
         Ok(object)

@@ -62,6 +62,13 @@ impl New<'_> {
     }
 }
 
+/// The mode for a new copy of files with these modes. It is 0, the default, unless one is private.
+pub(super) fn mode_of_copy(sources: impl IntoIterator<Item = u32>) -> u32 {
+    let private = sources.into_iter().filter(|mode| mode & 0o004 == 0);
+    let common = private.reduce(|one, other| one & other);
+    common.map_or(0, |mode| 0o600 | mode & 0o060)
+}
+
 /// The fields of a command that removes an object.
 pub(super) fn removal() -> v1::Put {
     v1::Put {
@@ -244,6 +251,7 @@ impl Objects {
         }
         // An ETag that names just this file is not the copy's.
         let own = source.etag.ends_with("-0");
+        let is_file = !is_directory && !key.ends_with('/');
         let put = v1::Put {
             source: (!is_directory).then(|| source.version()),
             etag: match own {
@@ -251,6 +259,7 @@ impl Objects {
                 false => new.record(&source.etag),
             },
             dropped_xattrs: new.dropped(source),
+            mode: mode_of_copy(is_file.then_some(source.attr.mode)),
             ..v1::Put::default()
         };
         let whole = source.attr.size;
