@@ -317,20 +317,21 @@ impl Files {
         path: &Path,
         allowed: &dyn Fn(&Path) -> io::Result<u32>,
     ) -> io::Result<()> {
-        if self.stat(path).is_ok_and(|it| it.is_dir()) {
+        let exists = || self.stat(path).is_ok_and(|it| it.is_dir());
+        if exists() {
             return Ok(());
         }
         if let Some(above) = path.parent() {
             self.create_directory_within(above, allowed)?;
         }
         let allowed = allowed(path)?;
-        if let Some(root) = self.volume() {
-            root.create_dir_all(path)?;
-            return restrict(&inode(root, path)?, allowed);
-        }
-        match fs::DirBuilder::new().mode(allowed).create(path) {
+        let created = match self.volume() {
+            Some(root) => inode(root, parent(path))?.make_directory(name(path), allowed),
+            None => fs::DirBuilder::new().mode(allowed).create(path),
+        };
+        match created {
             // Another copy needs it, too.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && exists() => {}
             created => created?,
         }
         self.flush_name(path)

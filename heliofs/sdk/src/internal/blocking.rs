@@ -180,6 +180,16 @@ impl Inode {
         })
     }
 
+    /// The volume's umask applies to `mode`.
+    pub fn make_directory(&self, name: &OsStr, mode: u32) -> io::Result<()> {
+        let name = owned(name);
+        self.call(|cx, ino| async move {
+            let node = NewNode::new(FileKind::Directory, mode, cx.umask);
+            cx.fs.make_node(ino, &name, node, cx.caller).await
+        })
+        .map(drop)
+    }
+
     pub fn make(&self, name: &OsStr, node: NewNode) -> io::Result<()> {
         let name = owned(name);
         self.call(|cx, ino| async move { cx.fs.make_node(ino, &name, node, cx.caller).await })

@@ -137,3 +137,13 @@ fn sync_copies_a_large_object_in_parts() {
         .await
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_marker_of_a_directory_is_no_copy_of_an_empty_object() {
+    let server = Server::start();
+    server.replace(Run::new(Objects::new(), None, Duration::ZERO));
+    server.insert("src/done", "");
+    server.insert("dst/done/", "");
+    let synced = sync([server.url("src"), server.url("dst")], Rules::default()).await;
+    assert!(synced.is_ok() && server.objects().contains_key("dst/done"));
+}
