@@ -20,6 +20,8 @@ pub struct Containing {
     pub volume: String,
     /// It is false for a bind mount of something below the root of its source.
     pub shows_root: bool,
+    /// A bind mount can be read-only although its source is not.
+    pub is_read_only: bool,
 }
 
 /// Returns `None` if `path` is in another file system. A link at its end is not followed.
@@ -45,6 +47,7 @@ pub fn containing(path: &Path) -> io::Result<Option<Containing>> {
             Some(Containing {
                 volume: info.volume()?.to_owned(),
                 shows_root: info.root == Path::new("/"),
+                is_read_only: info.is_read_only,
                 mount_point: info.mount_point,
                 device: info.device,
             })

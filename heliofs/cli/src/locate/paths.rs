@@ -162,6 +162,13 @@ fn find(access: &Access, path: &Path, intent: Intent) -> Outcome<(Resolved, Loca
         ))
         .hint("remove its contents instead"));
     }
+    // The command talks to the cluster itself, so the kernel would not stop it.
+    if removes && local.is_read_only {
+        return Err(
+            Failure::new(format!("{} is on a read-only mount", local.shown))
+                .hint("nothing was removed; use a writable mount, or the volume's META-URL"),
+        );
+    }
     Ok((of_mount(&local.note, access, intent)?, local))
 }
 

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 
 use super::{Site, VOLUME, assert_fails, inode};
-use crate::support::Ran;
+use crate::support::{Mount, Ran};
 
 /// A site with /project/data, and with another `data` in /project/build.
 fn project() -> Site {
@@ -91,4 +91,14 @@ fn a_path_through_a_link_or_a_missing_directory_removes_nothing() {
     assert_fails(run(&site, &hidden), 2, "ends in `..`");
     run(&site, "rmr @ /project/./alias/").success();
     run(&site, "info @ /project/data /project/build/data").success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn nothing_is_removed_through_a_read_only_mount() {
+    let site = project();
+    let reader = Mount::of(&site.cluster, VOLUME, &["--read-only"]);
+    let removal = site.admin("rmr @", &reader.join("project"));
+    assert_fails(removal, 1, "is on a read-only mount");
+    run(&site, "info @ /project/data").success();
 }

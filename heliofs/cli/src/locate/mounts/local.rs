@@ -34,6 +34,7 @@ pub(crate) struct Local {
     pub(crate) top: PathBuf,
     /// Whether `top` shows the root of the mount, and not something below it.
     pub(crate) top_is_root: bool,
+    pub(crate) is_read_only: bool,
     /// The names below `top` that exist.
     pub(crate) present: PathBuf,
     /// The names after those.
@@ -64,6 +65,7 @@ impl Local {
             missing,
             top: mount.mount_point,
             top_is_root: mount.shows_root,
+            is_read_only: mount.is_read_only,
         }))
     }
 
