@@ -226,7 +226,7 @@ pub async fn configure(
         trash::empty(target, progress).await?;
     }
     if let Some(moving) = moving {
-        moving.finish(Some(&target.cluster)).await.map_err(|error| {
+        moving.finish(Some(&target.cluster), progress).await.map_err(|error| {
             error.hint("the volume uses the new bucket, which may lack recent objects; keep the old one, and repeat the command to complete the move")
         })?;
     }

@@ -154,7 +154,7 @@ impl Move {
         if !moving.pairs.is_empty() {
             progress.note("note: completing an interrupted move");
         }
-        if let Err(error) = moving.finish(cluster).await {
+        if let Err(error) = moving.finish(cluster, progress).await {
             give_up(error)?;
             for (_, to) in &moving.pairs {
                 to.delete(unfinished::NAME).await?;
@@ -230,7 +230,11 @@ impl Move {
     /// Copies what comes into the old bucket until all mounts use the new one; those that can't reach it store nothing until they can.
     ///
     /// Errors: the buckets'. What mounts have stored meanwhile may lie in the old one alone.
-    pub(super) async fn finish(&self, cluster: Option<&Cluster>) -> Result<()> {
+    pub(super) async fn finish(
+        &self,
+        cluster: Option<&Cluster>,
+        progress: &dyn Progress,
+    ) -> Result<()> {
         if self.pairs.is_empty() {
             return Ok(());
         }
@@ -246,7 +250,7 @@ impl Move {
             }
         }
         let mut until = Instant::now() + HEARD_WITHIN;
-        let mut is_last = false;
+        let (mut is_last, mut has_said) = (false, false);
         while !is_last {
             tokio::time::sleep(Duration::from_secs(1)).await;
             // Such a client can commit what it stores in the old bucket until its session ends.
@@ -254,6 +258,12 @@ impl Move {
                 && !self.is_everybody_heard(cluster).await
             {
                 until = Instant::now() + HEARD_WITHIN;
+                if !std::mem::replace(&mut has_said, true) {
+                    progress.note(
+                        "waiting for the cluster, and until each silent client returns or its \
+                         session ends; `heliofs status` shows them",
+                    );
+                }
             }
             // A slow pass that began earlier may have listed the bucket before the last write.
             is_last = Instant::now() >= until;
@@ -293,7 +303,7 @@ pub async fn move_objects(volume: &Volume, new: &StorageConfig) -> Result<()> {
     let key = unfinished::key("");
     Move::resume(None, volume, &from, &key, false, &Silent).await?;
     let moving = Move::fill(volume, from, new, &key, &Silent).await?;
-    moving.finish(None).await
+    moving.finish(None, &Silent).await
 }
 
 /// Runs `work`, which stores segments at `storage` and follows no move. It is stopped while a move
