@@ -1,6 +1,7 @@
 //! Room on the disks of the metadata. What makes files or stores data is refused with ENOSPC before a majority of the logs can't be
 //! written any more: a node whose log can't be written stops.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,7 +29,29 @@ struct Shared {
     /// The free bytes of this node's disk beyond the reserve.
     spare: AtomicU64,
     /// The same for the disks that commits depend on. Known to the leader.
-    quorum_spare: parking_lot::Mutex<Option<u64>>,
+    quorum_spare: parking_lot::Mutex<Option<Sample>>,
+}
+
+/// The spare bytes at one moment. A fast replay uses much of them before the next sample.
+#[derive(Debug)]
+struct Sample {
+    spare: u64,
+    /// The inline bytes that each mirror kept when it first asked.
+    kept: HashMap<VolumeId, u64>,
+}
+
+impl Sample {
+    fn of(spare: u64) -> Self {
+        let kept = HashMap::new();
+        Self { spare, kept }
+    }
+
+    /// What is left of it, now that a mirror keeps so many inline bytes.
+    fn left(&mut self, volume: VolumeId, kept: u64) -> u64 {
+        let added = kept.saturating_sub(*self.kept.entry(volume).or_insert(kept));
+        // They are in the log and in the state.
+        self.spare.saturating_sub(2 * added)
+    }
 }
 
 // `Room` is public and stays unwind safe. Nothing panics under the lock.
@@ -50,7 +73,7 @@ impl Room {
     }
 
     pub(crate) fn set_quorum_spare(&self, bytes: Option<u64>) {
-        *self.shared.quorum_spare.lock() = bytes;
+        *self.shared.quorum_spare.lock() = bytes.map(Sample::of);
     }
 
     /// Says how the disks are; `true`: it was not so before.
@@ -84,13 +107,10 @@ impl NodeContext {
     /// compacting that data.
     pub fn replay_needs_space(&self, volume: VolumeId) -> bool {
         let room = &self.raft.room;
-        let spare = match *room.shared.quorum_spare.lock() {
-            _ if room.is_shut() => 0,
-            Some(spare) => spare,
-            None => return false,
-        };
         let copies = self.state.copy_state(volume);
-        if !room.is_shut() && copies.is_none_or(|it| it.kept_inline_bytes <= spare) {
+        let kept = copies.map_or(0, |it| it.kept_inline_bytes);
+        let fits = |sample: &mut Sample| kept <= sample.left(volume, kept);
+        if !room.is_shut() && room.shared.quorum_spare.lock().as_mut().is_none_or(fits) {
             return false;
         }
         // Copying releases the data, but it starts only once the mirror has caught up.
@@ -176,6 +196,13 @@ mod tests {
         assert!(is_short(255 << 20, 1 << 40, false));
         assert!(!is_short(255 << 20, 1 << 30, false));
         assert!(is_short(127 << 20, 1 << 30, false));
+    }
+
+    #[test]
+    fn what_a_mirror_adds_after_a_sample_counts_against_it() {
+        let mut sample = Sample::of(100);
+        let left = [20, 30, 10, 90].map(|kept| sample.left(VolumeId(1), kept));
+        assert_eq!(left, [100, 80, 100, 0]);
     }
 
     #[test]
