@@ -162,6 +162,7 @@ fn find(access: &Access, path: &Path, intent: Intent) -> Outcome<(Resolved, Loca
         ))
         .hint("remove its contents instead"));
     }
+    let resolved = of_mount(&local.note, access, intent)?;
     // The command talks to the cluster itself, so the kernel would not stop it.
     if removes && local.is_read_only {
         return Err(
@@ -169,7 +170,7 @@ fn find(access: &Access, path: &Path, intent: Intent) -> Outcome<(Resolved, Loca
                 .hint("nothing was removed; use a writable mount, or the volume's META-URL"),
         );
     }
-    Ok((of_mount(&local.note, access, intent)?, local))
+    Ok((resolved, local))
 }
 
 /// Returns a place for each of `locals`, in order.
