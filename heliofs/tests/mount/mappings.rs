@@ -403,6 +403,12 @@ heliofs = lambda *words: subprocess.run([os.environ['HELIOFS'], *words], capture
 os.mkdir('team')
 assert heliofs('quota', 'set', 'team', '--capacity', '128K').returncode == 0
 unmap(write_mapped('team/out'))
+# The release has tried to flush the pages once they make an open fail. No program got that error.
+import contextlib, time
+deadline = time.time() + 60
+with contextlib.suppress(OSError):
+    while time.time() < deadline:
+        open('team/out').close()
 os.chdir('/')
 said = heliofs('umount', here, '--timeout', '3s')
 assert said.returncode == 1 and 'team/out' in said.stderr, said

@@ -125,10 +125,10 @@ impl FileState {
         self.handles == 0 && self.data.is_rejected()
     }
 
-    /// Whether abandoned data may go without a word. No call has failed for mapped pages that came
-    /// after the last `close`.
+    /// Whether abandoned data may go without a word. No call need have failed for mapped pages that
+    /// came after the last `close`.
     pub(crate) fn is_given_up(&self) -> bool {
-        self.is_abandoned() && (!self.mapping.has_data || self.data.health.has_failed_a_program())
+        self.is_abandoned() && !self.mapping.has_data
     }
 
     /// Shows what is not committed yet in attributes that the server gave.

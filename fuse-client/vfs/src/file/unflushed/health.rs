@@ -41,10 +41,6 @@ impl Health {
         self.is_refused() || self.failure().is_some() && self.has_failed_a_program
     }
 
-    pub(crate) fn has_failed_a_program(&self) -> bool {
-        self.has_failed_a_program
-    }
-
     /// A `close`, an `fsync` or an unlock returns the failure, if there is one.
     pub(crate) fn report_to_program(&mut self) {
         self.has_failed_a_program = self.failure().is_some();
