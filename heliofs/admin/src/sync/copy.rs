@@ -120,12 +120,12 @@ impl Copier {
             let may_be_older = rules.update
                 && compare_seconds(ours, theirs).is_eq()
                 && (self.source.is_bucket() || ours.modified != theirs.modified);
+            // A listing shows the marker `dir/` as an empty object `dir`. The check replaces what
+            // differs, which `--update` does not allow.
+            let may_be_marker = ours.bytes == 0 && theirs.bytes == 0 && !rules.update;
             return match rules.decide(pair) {
-                // A listing shows the marker `dir/` as an empty object `dir`.
-                Step::Skip if ours.bytes == 0 && theirs.bytes == 0 && !rules.delete_src => {
-                    Step::Check
-                }
                 Step::Skip if rules.ignore_existing => Step::Skip,
+                Step::Skip if may_be_marker => Step::Check,
                 Step::Skip if may_be_older => Step::Check,
                 // A multipart upload has the time at which it began, and `cp -p` ends by setting an
                 // earlier one, so the source may be the newer one.
