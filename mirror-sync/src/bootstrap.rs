@@ -122,6 +122,7 @@ impl Follower {
         record.restrict_to_reading();
         known(record.settings.as_ref())?;
         let volume = VolumeId(record.id);
+        self.expect_disk_space(volume)?;
         let source_cluster = self.source.status().await?.cluster_id;
         let position = begin.position.map(Position::from).unwrap_or_default();
         let served = self.found().and_then(|served| served.mirror);
@@ -270,7 +271,17 @@ impl Follower {
         Ok(())
     }
 
+    /// A full disk would stop all nodes, and with them the other volumes of this cluster.
+    fn expect_disk_space(&self, volume: VolumeId) -> Result<(), Failed> {
+        if self.target.replay_needs_space(volume) {
+            let why = "the volume cannot be loaded until the metadata disks have more free space";
+            return Err(Failed::Waiting(why.to_owned()));
+        }
+        Ok(())
+    }
+
     async fn part(&mut self, part: &mut v1::MirrorLoad) -> Result<(), Failed> {
+        self.expect_disk_space(VolumeId(part.volume))?;
         let next = v1::MirrorLoad {
             volume: part.volume,
             load: part.load,

@@ -67,6 +67,7 @@ features! {
     18 OwnerChecks "A `chmod` that fails if another host has just changed the owner"
     18 MirrorHolds "Holds of dumps at a mirror that outlast a reload"
     18 LastingTrash "A trash that outlasts `chown`, `chmod`, `rm` and the inode limit"
+    18 ProgramDirectories "Directories of programs that outlast a DELETE of their key while they hold objects"
 }
 
 impl VolumeSettings {

@@ -111,6 +111,11 @@ fn a_mirror_on_a_nearly_full_disk_waits_and_then_catches_up() {
     wait_for_status(&mirror, "tight", "the wait", |it| it["doing"] == "waiting");
     let change = ["config", &source.volume_url("tight"), "--capacity", "1G"];
     source.run(&change).success();
+    let reload = ["mirror", "reload", &mirror.volume_url("tight")];
+    mirror.run(&reload).success();
+    wait_for_status(&mirror, "tight", "the load's wait", |it| {
+        it.to_string().contains("cannot be loaded until")
+    });
     fs::remove_file(disk.path().join("filler")).unwrap();
     catch_up(&source, &mirror, "tight");
 }

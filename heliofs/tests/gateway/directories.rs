@@ -242,3 +242,23 @@ fn a_bucket_stays_while_it_lists_a_directory_or_has_one_with_a_quota() {
     expect(remove(), 204, &[]);
     mount.unmount();
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_directory_of_a_program_outlasts_the_deletion_of_its_key_while_it_has_objects() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let private = mount.join("bucket/private");
+    run(Command::new("mkdir").args(["-m", "700"]).arg(&private)).success();
+    let keys = ["bucket/private/", "bucket/private/first"];
+    for put in [&keys[1..], &keys] {
+        for key in put {
+            expect(gateway.ask("PUT", key, &[]), 200, &[]);
+        }
+        for key in keys {
+            expect(gateway.ask("DELETE", key, &[]), 204, &[]);
+        }
+    }
+    expect(gateway.ask("PUT", "bucket/private/second", &[]), 200, &[]);
+    assert_eq!(fs::metadata(private).unwrap().mode() & 0o777, 0o700);
+}

@@ -57,7 +57,7 @@ impl Leader {
     }
 
     /// Begins a session: it exists in the records before the client hears of it.
-    async fn begin(&self, volume: &VolumeSessions, cluster_id: u32) -> Result<u64, Status> {
+    async fn begin(&self, volume: &VolumeSessions, cluster_id: u32) -> Result<v1::Reply, Status> {
         let begin = Op::SessionBegin(v1::SessionBegin { cluster_id });
         let proposed = self.node.propose(volume.id, begin).await;
         let reply = proposed.map_err(|error| match error {
@@ -68,7 +68,7 @@ impl Leader {
             }
         })?;
         match reply.error() {
-            FsError::None => Ok(reply.value),
+            FsError::None => Ok(reply),
             error => Err(Status::unavailable(format!(
                 "cannot start the session: {error:?}"
             ))),
@@ -104,10 +104,13 @@ impl Leader {
         })
     }
 
-    /// Whether a later epoch began without what was there up to `seen`.
+    /// Whether a later epoch began without what was there up to `seen`, or the nodes were restored
+    /// from an earlier image. It follows a linearizable read.
     fn has_lost(&self, volume: VolumeId, seen: Position) -> Result<bool, Status> {
         let head = self.read("a volume's epochs", |view| query::head(view, volume))?;
-        Ok(head.is_some_and(|head| query::abandoned_at(&head.epochs, seen).is_some()))
+        Ok(head.is_some_and(|head| {
+            seen > head.position || query::abandoned_at(&head.epochs, seen).is_some()
+        }))
     }
 
     /// Without `peers`.
@@ -131,6 +134,7 @@ impl Leader {
             session_timeout_ms: timings.timeout.as_millis() as u64,
             cluster_id: self.records().cluster_id().map_or(0, |id| id.0),
             peers: Vec::new(),
+            began: None,
             node: self.id.0,
             term,
             // Known when its stream is tied to it.
@@ -232,6 +236,7 @@ impl Leader {
             confined.greet(&mut hello);
         }
         let newcomer = volume.newcomers.admit(hello.nonce)?;
+        let mut began = None;
         let session = match hello.session {
             resumed if resumed != 0 && !caller.may_resume(volume.id, resumed, &hello.proof) => {
                 return Ok(ended());
@@ -245,7 +250,11 @@ impl Leader {
                 }
                 volume.admit_to_mirror(cluster, term, new_or_known)
             }
-            0 => self.begin(&volume, cluster.0).await?,
+            0 => {
+                let reply = self.begin(&volume, cluster.0).await?;
+                began = reply.position;
+                reply.value
+            }
             resumed if self.exists(volume.id, resumed).await? => {
                 let seen = hello.seen.map(Position::from).unwrap_or_default();
                 if self.has_lost(volume.id, seen)? {
@@ -271,6 +280,7 @@ impl Leader {
         let mut peers = self.node.peers();
         let welcome = v1::Welcome {
             peers: peers.next().await.unwrap_or_default(),
+            began,
             ..self.welcome(&record, session, term, &*caller)?
         };
         let stored = self.read("a volume's inline charge", |view| {

@@ -55,7 +55,7 @@ const HELD_ENTRIES: u32 = 2048;
 const PATH_DEPTH_MAX: usize = 4096;
 
 /// A refusal as an error.
-fn accepted(reply: v1::Reply) -> Result<v1::Reply, ClientError> {
+pub(super) fn accepted(reply: v1::Reply) -> Result<v1::Reply, ClientError> {
     match reply.error() {
         FsError::None => Ok(reply),
         verdict => Err(ClientError::Verdict(verdict)),

@@ -8,7 +8,7 @@ use heliofs_proto::v1::request::Body;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::calls::mutated;
+use super::calls::{accepted, mutated};
 use super::shared::wake;
 use super::state::Outcome;
 use super::{CommandRecorder, Session};
@@ -44,6 +44,33 @@ impl OverdueReply {
 }
 
 impl Session {
+    /// Like [`Session::mutate`], for a program that stops waiting when `interrupted` ends. After
+    /// that, or after the deadline, the mutation is sent on no further stream.
+    #[doc(hidden)]
+    pub async fn mutate_while_awaited(
+        &self,
+        caller: v1::Caller,
+        op: v1::command::Op,
+        interrupted: impl Future<Output = ()>,
+    ) -> Result<v1::Reply, ClientError> {
+        let (id, answer) = self.shared().submit(Body::Command(v1::Command {
+            caller: Some(caller),
+            op: Some(op),
+            ..Default::default()
+        }))?;
+        self.shared().state.lock().rely_while_awaited(id);
+        let mut answer = std::pin::pin!(self.shared().wait(answer));
+        let response = tokio::select! {
+            biased;
+            response = &mut answer => response,
+            () = interrupted => {
+                self.shared().state.lock().withdraw(id);
+                answer.await
+            }
+        };
+        accepted(mutated(response?)?)
+    }
+
     /// Like [`Session::mutate_raw`], but sets `overdue` if the deadline passes.
     #[doc(hidden)]
     pub async fn mutate_tracked(

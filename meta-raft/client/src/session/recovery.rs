@@ -43,6 +43,12 @@ pub trait CommandRecorder: Send + Sync {
     /// The command has this reply, which no other command has acknowledged yet. It is also called
     /// after the caller's deadline.
     fn replied(&self, reply: &v1::Reply);
+
+    /// Whether a commit must not be sent on a further stream. Unless it has taken effect, its reply
+    /// then names no file.
+    fn is_outdated(&self) -> bool {
+        false
+    }
 }
 
 /// A command that changes nothing, and that every token with write access may send.

@@ -9,6 +9,7 @@ mod frames;
 mod leases;
 mod saving;
 mod unlocks;
+mod withdrawals;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -70,9 +71,21 @@ pub(super) enum Wish {
     Delegation,
 }
 
+/// For how long a mutation is wanted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Reliance {
+    Lasting,
+    /// Only while its program waits.
+    WhileAwaited,
+    /// Its program has stopped waiting.
+    Withdrawn,
+}
+
 /// An unanswered request.
 struct Pending {
     body: Body,
+    /// A mutation gets a new id whenever it is asked again.
+    first_id: u64,
     wish: Wish,
     /// `None`: nobody waits (any more), but the answer matters.
     caller: Option<oneshot::Sender<Outcome>>,
@@ -85,6 +98,7 @@ struct Pending {
     bounded: bool,
     /// A lock whose caller gave up, or a mutation that was sent and whose caller did.
     given_up: bool,
+    reliance: Reliance,
     /// A mutation that is to be sent when so many reads are answered: they wait for what others hold of the inodes that it names.
     waits_for: usize,
     /// Such a read, and the mutation that waits for it.
@@ -157,6 +171,8 @@ pub(super) struct State {
     nonce: u64,
     /// The latest position that was told.
     pub(super) seen: Position,
+    /// See `Welcome.began`.
+    began: Position,
     phase: Phase,
     next_id: u64,
     pending: HashMap<u64, Pending>,
@@ -211,6 +227,7 @@ impl State {
             mount: MountId(random()),
             nonce: random(),
             seen: Position::START,
+            began: Position::START,
             phase: Phase::Broken,
             next_id: 1,
             calls: HashMap::new(),
@@ -275,6 +292,7 @@ impl State {
         let bounded = caller.is_some() && !matches!(&body, Body::Lock(lock) if lock.wait);
         let pending = Pending {
             body,
+            first_id: id,
             wish: Wish::Nothing,
             caller,
             overdue: None,
@@ -282,6 +300,7 @@ impl State {
             submitted: now,
             bounded,
             given_up: false,
+            reliance: Reliance::Lasting,
             waits_for: 0,
             wakes: None,
             restores: false,
@@ -631,6 +650,7 @@ impl State {
         attempt: u64,
     ) -> v1::Hello {
         let opens = self.opens.registered();
+        let seen = self.seen.max(self.began);
         let written = opens.iter().filter(|ino| self.opens.may_write(**ino));
         v1::Hello {
             wire_version: WIRE_VERSION,
@@ -671,7 +691,7 @@ impl State {
                 _ => Some(self.welcome.directory),
             },
             proof: self.welcome.proof.clone(),
-            seen: (self.seen.seq != 0).then(|| self.seen.into()),
+            seen: (seen.seq != 0).then(|| seen.into()),
             // What a leader of an earlier release would grant leases for is left out.
             ..Default::default()
         }
@@ -687,6 +707,7 @@ impl State {
         now: BootInstant,
     ) -> Vec<Recalled> {
         self.allowance.attached(welcome.inline_limit);
+        self.began = self.began.max(welcome.began.unwrap_or_default().into());
         self.welcome = Arc::new(welcome);
         self.phase = Phase::Attached(line);
         self.refused = None;
@@ -714,15 +735,7 @@ impl State {
                     || pending.caller.as_ref().is_some_and(|c| !c.is_closed())
             }
         });
-        for pending in self.pending.values_mut().filter(|it| it.given_up) {
-            // Its caller may have stored a newer object through another client since. The sequence
-            // is used up instead, so the put has taken effect by then or never will.
-            if let Body::Command(command) = &mut pending.body
-                && matches!(command.op, Some(Op::Put(_)))
-            {
-                command.op = Some(super::recovery::nothing());
-            }
-        }
+        self.void_unwanted();
         self.opens.attached();
         for &ino in hello_opens {
             if !self.opens.is_registered(ino) {

@@ -118,6 +118,7 @@ impl Sessions for Service {
             session: SESSION,
             volume_id: 3,
             lease_ms: 300,
+            began: Some(v1::Position { epoch: 0, seq: 1 }),
             ..Default::default()
         };
         let line = Line { hello, frames, out };
@@ -372,6 +373,14 @@ async fn a_mutation_past_its_deadline_is_unknown_and_holds_its_sequence_until_an
 }
 
 #[tokio::test]
+async fn an_idle_session_names_the_position_of_its_beginning() {
+    let mut fake = fake().await;
+    let _session = attach(&[&fake], options()).await;
+    assert_eq!(fake.line().await.hello.seen, None);
+    assert_eq!(fake.line().await.hello.seen.unwrap().seq, 1);
+}
+
+#[tokio::test]
 async fn a_put_past_its_deadline_is_not_sent_again() {
     let mut fake = fake().await;
     let quick = SessionOptions {
@@ -390,6 +399,35 @@ async fn a_put_past_its_deadline_is_not_sent_again() {
 
     let again = fake.line().await.requests(1).await.remove(0);
     let again = command(&again);
+    assert_eq!(
+        (again.sequence, &again.op),
+        (1, &Some(super::recovery::nothing()))
+    );
+}
+
+#[tokio::test]
+async fn the_mutation_of_an_interrupted_program_is_sent_on_no_further_stream() {
+    let mut fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    let mut line = fake.line().await;
+    let (caller, op) = (
+        v1::Caller::default(),
+        v1::command::Op::Rename(v1::Rename::default()),
+    );
+    let unsent = session
+        .mutate_while_awaited(caller, op.clone(), async {})
+        .await;
+    assert!(
+        matches!(unsent, Err(ClientError::Unavailable { .. })),
+        "{unsent:?}"
+    );
+
+    let sent = session.mutate_while_awaited(caller, op, async move {
+        line.requests(1).await;
+    });
+    let (sent, again) = tokio::join!(sent, async { fake.line().await.requests(1).await });
+    assert!(matches!(sent, Err(ClientError::Unknown { .. })), "{sent:?}");
+    let again = command(&again[0]);
     assert_eq!(
         (again.sequence, &again.op),
         (1, &Some(super::recovery::nothing()))

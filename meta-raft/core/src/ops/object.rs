@@ -22,6 +22,10 @@ pub(crate) const NAME: &[u8] = b"heliofs.object";
 /// A directory that was put. Otherwise it was made for what was put below it.
 pub(crate) const PUT: &[u8] = b"put";
 
+/// A directory that was put, but that a program had made or changed before. It never goes with
+/// its last object.
+pub(crate) const ADOPTED: &[u8] = b"adopted";
+
 /// A directory that was made on the way.
 pub(crate) const MADE: &[u8] = b"made";
 

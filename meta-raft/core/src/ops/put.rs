@@ -123,7 +123,17 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
         }
         (FileKind::Directory, Some((ino, mut inode))) if inode.is_directory() => {
             txn.changeable(&inode)?;
-            object::write(txn, ino, &mut inode, Bytes::from_static(object::PUT))?;
+            let is_of_program = match object::read(txn, ino)?.as_deref() {
+                None | Some(object::KEPT | object::ADOPTED) => true,
+                Some(object::MADE) => inode.attr_version != Version::default(),
+                _ => false,
+            };
+            let why = if is_of_program && txn.has(Feature::ProgramDirectories) {
+                object::ADOPTED
+            } else {
+                object::PUT
+            };
+            object::write(txn, ino, &mut inode, Bytes::from_static(why))?;
             ino
         }
         (FileKind::Directory, Some(_)) => return Err(FsError::NotDirectory.into()),
@@ -409,6 +419,9 @@ fn remove<V: View>(
                 txn.changeable(&inode)?;
                 let why = match object::read(txn, entry.ino)?.as_deref() {
                     Some(object::PUT | object::DELETED) if keeps_settings => object::DELETED,
+                    Some(object::ADOPTED) => object::KEPT,
+                    // Only a directory that a PUT has made may go with its last object.
+                    None | Some(object::KEPT) if txn.has(Feature::ProgramDirectories) => break,
                     _ => object::MADE,
                 };
                 object::write(txn, entry.ino, &mut inode, Bytes::from_static(why))?;

@@ -394,7 +394,7 @@ impl<V: View> Lister<'_, V> {
             .view
             .get(&keys::xattr(self.volume, ino, object::NAME))?;
         Ok(match record.as_deref() {
-            Some(object::PUT) => true,
+            Some(object::PUT | object::ADOPTED) => true,
             Some(object::KEPT) => false,
             _ => inode.size == 0,
         })

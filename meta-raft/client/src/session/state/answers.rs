@@ -7,7 +7,7 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::request::Body;
 
-use super::{Completion, Pending, Phase, State, lock_owner};
+use super::{Completion, Pending, Phase, Reliance, State, lock_owner};
 use crate::error::ClientError;
 use crate::session::holds::Hold;
 
@@ -28,6 +28,7 @@ impl Pending {
         matches!(reply.error(), FsError::NoSpace | FsError::QuotaExceeded)
             && has_no_effect
             && !self.has_lacked_space
+            && self.reliance != Reliance::Withdrawn
             && self.caller.as_ref().is_some_and(|it| !it.is_closed())
     }
 }
@@ -154,6 +155,9 @@ impl State {
         if let Body::Command(command) = &mut pending.body {
             self.window.resolve(command.sequence);
             command.sequence = 0;
+        }
+        if pending.reliance == Reliance::Withdrawn {
+            pending.fail_withdrawn();
         }
         let given_up = std::mem::take(&mut pending.given_up);
         let is_wanted = pending.caller.as_ref().is_some_and(|c| !c.is_closed());

@@ -313,7 +313,8 @@ impl Group<'_, '_> {
             begin_recount(&mut known.copies);
         }
         if is_refilled {
-            self.forget_stored_formers(volume)?;
+            let head = known.digest.position;
+            self.doubt_stored_formers(volume, head)?;
             self.next_backup_set(volume);
         }
         if let Some(inherited) = &ask.inherited {
@@ -410,6 +411,8 @@ impl Group<'_, '_> {
                             copies.backup_bytes += old.length;
                         }
                         self.queue_deletion(volume, (segment, old.length), time, freed)?;
+                    } else if !loading && self.segment(volume, segment)?.is_none() {
+                        self.queue_deletion(volume, (segment, old.length), time, head)?;
                     } else {
                         self.count_held(volume, segment, old.length.cast_signed());
                     }
@@ -427,6 +430,12 @@ impl Group<'_, '_> {
             if let Some(old) = self.missing(volume, segment)? {
                 if old.freed.is_some() {
                     self.drop_kept(volume, segment, &old, time)?;
+                    continue;
+                }
+                // A load frees segments without noting that here.
+                if !loading && self.segment(volume, segment)?.is_none() {
+                    self.set_missing(volume, segment, Some(&old), None);
+                    self.queue_deletion(volume, (segment, old.length), time, head)?;
                     continue;
                 }
                 tracing::error!(

@@ -147,16 +147,6 @@ impl Group<'_, '_> {
             .map(drop)
     }
 
-    /// The region has another bucket, or an emptied one.
-    pub(super) fn forget_stored_formers(&mut self, volume: VolumeId) -> Result<(), ApplyError> {
-        for (key, value) in self.kept_in(volume, local::all_former(volume))? {
-            let mut former = kept::decode_former(&value)?;
-            former.is_stored = false;
-            self.put_former(key, &former);
-        }
-        Ok(())
-    }
-
     /// Has a copier verify each held object before data returns to it. That return frees the newer
     /// segment, which may be the only intact one.
     pub(super) fn doubt_stored_formers(
