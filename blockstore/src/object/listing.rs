@@ -96,6 +96,8 @@ fn by_tree(a: &str, b: &str) -> Ordering {
 
 /// Before `key` and behind nearly all that come before it, in both orders.
 fn predecessor(key: &str) -> Option<String> {
+    // In the order of the tree, `d.` is behind everything in `d/`.
+    let key = key.trim_end_matches('/');
     let last = key.chars().last()?;
     let mut before = key[..key.len() - last.len_utf8()].to_owned();
     match char::from_u32(u32::from(last).saturating_sub(1)) {
@@ -164,10 +166,6 @@ impl<P: Pager> Listing<P> {
                 continue;
             }
             if let Some(last) = self.last.as_ref().filter(|last| *last >= key) {
-                // `d/`, an empty object that stands for a directory, has lost its slash on the way.
-                if object.bytes == 0 && last.starts_with(key) {
-                    continue;
-                }
                 return Err(StoreError::Invalid(format!(
                     "the server lists `{key}` after `{last}`, which is neither byte order nor \
                      directory tree order"
@@ -366,6 +364,18 @@ mod tests {
             let server = Server::new(&keys, true, page);
             assert_ne!(server.keys, Vec::from_iter(keys.clone()));
             assert_eq!(run(&server, "", None), Vec::from_iter(keys.clone()));
+        }
+    }
+
+    #[test]
+    fn a_listing_can_begin_at_a_directory() {
+        for tree in [true, false] {
+            let server = Server::new(&keys("c d-x d/a d/b e"), tree, 2);
+            let from = From {
+                key: "d/".to_owned(),
+                inclusive: true,
+            };
+            assert_eq!(run(&server, "", Some(from)), ["d/a", "d/b", "e"]);
         }
     }
 

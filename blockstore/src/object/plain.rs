@@ -139,6 +139,7 @@ impl PlainBucket {
     }
 
     /// Objects below the place in the order of the bytes of their keys. Ends with the first error.
+    /// An empty object `dir/` stands for a directory, and is left out.
     ///
     /// Errors: `Denied`, `Unavailable`; `Invalid` for a server that knows no order. `left_out` is told of keys that are not usable: an
     /// empty name between slashes, `..`, control characters.

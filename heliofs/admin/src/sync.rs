@@ -50,8 +50,9 @@ use crate::progress;
 /// How often the checkpoint is written.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
-/// So many failures without one success: it is not about single objects.
-const HOPELESS: u64 = 100;
+/// ext4, heliofs and JuiceFS show these names even when they hold no files.
+const IN_A_NEW_FILE_SYSTEM: [&str; 5] =
+    ["lost+found", ".trash", ".snapshots", ".stats", ".accesslog"];
 
 /// How many small files take the place of one large object on their way into a volume. Files that
 /// are flushed at the same time share an object and a commit.
@@ -270,10 +271,6 @@ impl Job {
         let filters = Filters::parse(&options.patterns)?;
         let source = Place::parse(Role::Source, from, &options, access)?;
         let mut destination = Place::parse(Role::Destination, to, &options, access)?;
-        let checkpoint = match &options.checkpoint {
-            Some(path) => Some(Checkpoint::open(path, state(from, to, &options))?),
-            None => None,
-        };
         let single = source.is_single().await?;
         if single {
             destination = destination.for_single(&source).await?;
@@ -289,6 +286,11 @@ impl Job {
                 to.spare(from);
             }
         }
+        // Its file may be in SRC, which would no longer look empty.
+        let checkpoint = match &options.checkpoint {
+            Some(path) => Some(Checkpoint::open(path, state(from, to, &options))?),
+            None => None,
+        };
         // A local directory above a single file is made when the file is.
         if !options.dry_run && (destination.is_bucket() || !single) {
             destination.create(&source, to, &options).await?;
@@ -403,8 +405,11 @@ fn state(from: &Endpoint, to: &Endpoint, options: &Options) -> State {
 async fn check_source(source: &Place, destination: &Place, options: &Options) -> Result<()> {
     let nobody: Ignored = Arc::new(|_, _| {});
     let mut listing = source.list(None, &Filters::default(), false, nobody);
-    if listing.recv().await.transpose()?.is_some() {
-        return Ok(());
+    while let Some(object) = listing.recv().await.transpose()? {
+        let top = object.key.split('/').next().unwrap_or_default();
+        if !options.rules.delete_dst || !IN_A_NEW_FILE_SYSTEM.contains(&top) {
+            return Ok(());
+        }
     }
     if source.is_prefix() {
         return Err(
@@ -545,9 +550,6 @@ impl Work {
                     load -= weight;
                     progress.end(number, outcome.is_ok());
                     summary.ended(copier.source.name(&key), outcome);
-                    if summary.failed_only(HOPELESS) {
-                        break Err(Error::new(format!("{HOPELESS} objects failed, and none succeeded")));
-                    }
                 }
                 next = plan.next(), if planning && load < load_max => {
                     let pair = match next {

@@ -233,3 +233,53 @@ fn a_move_fails_if_a_listed_object_is_gone() {
     });
     sync(&s3.url("from/"), &s3.url("to/"), "--delete-src").failure(1, "gone before");
 }
+
+#[test]
+fn a_directory_marker_is_never_paired_with_an_object() {
+    for flags in ["--json", "--update", "--ignore-existing"] {
+        let s3 = store(&[], &[]);
+        s3.put("from/done", b"");
+        s3.put("to/done/", b"");
+        sync(&s3.url("from/"), &s3.url("to/"), flags).success();
+        assert_eq!(s3.keys("to/"), ["to/done", "to/done/"], "{flags}");
+        // An archive class rejects downloads.
+        s3.gate(|request, _| {
+            let is_copy = request.target.ends_with("/to/done");
+            is_copy.then_some((403, "InvalidObjectState"))
+        });
+        sync(&s3.url("from/"), &s3.url("to/"), "--json").success();
+    }
+}
+
+#[test]
+fn objects_that_always_fail_do_not_keep_later_ones_from_being_copied() {
+    let s3 = store(&[], &["from/z"]);
+    for number in 0..110 {
+        s3.put(&format!("from/denied/{number}"), b"content");
+    }
+    s3.gate(|request, _| {
+        let is_denied = request.target.contains("/from/denied/");
+        is_denied.then_some((403, "AccessDenied"))
+    });
+    sync(&s3.url("from/"), &s3.url("to/"), "--update").failure(1, "110 objects");
+    assert_eq!(s3.keys("to/"), ["to/z"]);
+}
+
+#[test]
+fn a_source_with_only_markers_or_a_trash_is_empty() {
+    for (key, content) in [("", ""), ("d/", ""), (".trash/old", "old")] {
+        let s3 = store(&[], &["to/kept"]);
+        s3.put(&format!("b/from/{key}"), content.as_bytes());
+        sync(&s3.url("b/from/"), &s3.url("to/"), "--delete-dst").failure(1, "no objects");
+        assert_eq!(s3.keys("to/"), ["to/kept"]);
+    }
+}
+
+#[test]
+fn a_pattern_that_would_be_misread_is_rejected() {
+    let s3 = store(&[], &["from/a", "to/[raw]"]);
+    for pattern in [r"\[raw\]", "[^0-9]*", "[[:punct:]]*"] {
+        let flags = format!("--delete-dst --exclude={pattern}");
+        sync(&s3.url("from/"), &s3.url("to/"), &flags).failure(2, "not a valid pattern");
+    }
+}

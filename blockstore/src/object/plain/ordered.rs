@@ -63,6 +63,7 @@ impl Pages {
 impl Pager for Pages {
     async fn page(&self, cursor: &mut Cursor) -> Result<Vec<PlainObject>, StoreError> {
         let bucket = &self.bucket;
+        cursor.skips_directories = true;
         let page = bucket.requests.page(&bucket.client, cursor).await?;
         // After a look at what comes next, the listing meets the same keys again.
         if cursor.keys_max.is_none() {

@@ -10,7 +10,7 @@ use object_store::path::Path;
 use object_store::{Error, ListResult, ObjectMeta, ObjectStore};
 use serde::Deserialize;
 
-use super::slashes::{Keys, is_misread};
+use super::slashes::{Keys, Meaning};
 use super::{Client, Pending, Requests, temporary};
 use crate::StoreError;
 use crate::object::backend::Remote;
@@ -26,6 +26,8 @@ pub(in crate::object) struct Cursor {
     /// Asks the store to begin after this key. Some stores ignore that.
     pub(in crate::object) after: Option<String>,
     pub(in crate::object) keys_max: Option<usize>,
+    /// Leaves out each empty object `dir/`, which would be listed as `dir`.
+    pub(in crate::object) skips_directories: bool,
     is_delimited: bool,
     token: Option<String>,
     has_ended: bool,
@@ -93,9 +95,10 @@ pub(in crate::object) struct Page {
 }
 
 impl Page {
-    fn new(mut listed: ListResult, token: Option<String>) -> Self {
+    fn new(mut listed: ListResult, token: Option<String>, cursor: &Cursor) -> Self {
         let keys = listed.extensions.get::<Keys>();
-        let misread = keys.map(|keys| keys.take_misread(&mut listed.objects));
+        let misread =
+            keys.map(|keys| keys.take_misread(&mut listed.objects, cursor.skips_directories));
         Self {
             is_hierarchical: listed.extensions.get::<Hierarchical>().is_some(),
             is_of_gateway: listed.extensions.get::<Gateway>().is_some(),
@@ -184,7 +187,7 @@ async fn local_page(store: &dyn ObjectStore, cursor: &Cursor) -> object_store::R
     let below = Path::parse(directory)?;
     if cursor.is_delimited {
         let listed = store.list_with_delimiter(Some(&below)).await?;
-        return Ok(Page::new(listed, None));
+        return Ok(Page::new(listed, None, cursor));
     }
     let (mut page, mut objects) = (Page::default(), store.list(Some(&below)));
     while let Some(object) = objects.try_next().await? {
@@ -207,7 +210,7 @@ async fn remote_page(remote: &Remote, cursor: &Cursor) -> object_store::Result<P
     let prefix = (!cursor.prefix.is_empty()).then_some(cursor.prefix.as_str());
     let listed = remote.paged.list_paginated(prefix, options).await;
     match (listed, &remote.s3) {
-        (Ok(listed), _) => Ok(Page::new(listed.result, listed.page_token)),
+        (Ok(listed), _) => Ok(Page::new(listed.result, listed.page_token, cursor)),
         // `object_store` rejects the whole page for one key that it cannot name.
         (Err(Error::InvalidPath { .. }), Some(s3)) => raw_page(s3, cursor).await,
         (Err(error), _) => Err(error),
@@ -256,7 +259,9 @@ async fn raw_page(s3: &Signed, cursor: &Cursor) -> object_store::Result<Page> {
         ..Page::default()
     };
     for object in raw.contents {
-        match usable(&object.key).filter(|_| !is_misread(&object.key, object.size == 0)) {
+        let meaning = Meaning::of(&object.key, object.size == 0);
+        match usable(&object.key).filter(|_| meaning != Meaning::Misread) {
+            Some(_) if meaning == Meaning::Directory && cursor.skips_directories => {}
             Some(location) => page.objects.push(ObjectMeta {
                 location,
                 last_modified: object.last_modified,

@@ -41,20 +41,6 @@ pub(crate) struct Done {
     pub(crate) deleted: u64,
     /// The source's object was no longer there.
     pub(crate) lost: bool,
-    /// It is an empty object `dir/` that stands for a directory; it has lost the slash of its key in the listing.
-    pub(crate) marker: bool,
-}
-
-impl Done {
-    /// The source's `object` was not found.
-    fn gone(object: &PlainObject) -> Self {
-        let marker = object.bytes == 0;
-        Self {
-            lost: !marker,
-            marker,
-            ..Self::default()
-        }
-    }
 }
 
 /// Both places, and how they are treated.
@@ -120,12 +106,8 @@ impl Copier {
             let may_be_older = rules.update
                 && compare_seconds(ours, theirs).is_eq()
                 && (self.source.is_bucket() || ours.modified != theirs.modified);
-            // A listing shows the marker `dir/` as an empty object `dir`. The check replaces what
-            // differs, which `--update` does not allow.
-            let may_be_marker = ours.bytes == 0 && theirs.bytes == 0 && !rules.update;
             return match rules.decide(pair) {
                 Step::Skip if rules.ignore_existing => Step::Skip,
-                Step::Skip if may_be_marker => Step::Check,
                 Step::Skip if may_be_older => Step::Check,
                 // A multipart upload has the time at which it began, and `cp -p` ends by setting an
                 // earlier one, so the source may be the newer one.
@@ -213,7 +195,7 @@ impl Copier {
                         return Ok(done);
                     }
                     Ok(false) => done.copied = Some(self.copy(object).await?),
-                    Err(Trouble::Gone) => return self.gone(object),
+                    Err(Trouble::Gone) => return self.gone(),
                     Err(trouble) => return Err(trouble),
                 }
             }
@@ -222,7 +204,7 @@ impl Copier {
                     done.copied = Some(bytes);
                     done.checked = self.check_new;
                 }
-                Err(Trouble::Gone) => return self.gone(object),
+                Err(Trouble::Gone) => return self.gone(),
                 Err(trouble) => return Err(trouble),
             },
         }
@@ -253,13 +235,15 @@ impl Copier {
     }
 
     /// A move may have caused that itself, because a gateway shows a link as its target.
-    fn gone(&self, object: &PlainObject) -> Result<Done, Trouble> {
-        let done = Done::gone(object);
-        if done.lost && self.rules.delete_src && self.source.is_bucket() {
+    fn gone(&self) -> Result<Done, Trouble> {
+        if self.rules.delete_src && self.source.is_bucket() {
             let why = "it was gone before it was copied; it may have been a link to a moved file";
             return Err(Trouble::Failed(why.to_owned()));
         }
-        Ok(done)
+        Ok(Done {
+            lost: true,
+            ..Done::default()
+        })
     }
 
     /// Fails if the source has a symbolic link to this file of `place`.
@@ -382,7 +366,6 @@ impl Copier {
         );
         let ours = ours?;
         let theirs = match theirs {
-            // Deleted meanwhile, or an object that stands for a directory.
             Err(Trouble::Gone) => return Ok(false),
             theirs => theirs?,
         };

@@ -103,6 +103,13 @@ impl Rule {
         if body.is_empty() {
             return Err(wrong("it is empty"));
         }
+        // rsync and the shell give these a meaning that the `glob` crate does not know.
+        let foreign = ["\\[", "\\*", "\\?", "[^", "[[:"];
+        if foreign.iter().any(|it| body.contains(it)) {
+            return Err(wrong(
+                "write `[*]` to match a special character, `[!…]` to negate, and ranges instead of classes",
+            ));
+        }
         let mut texts = vec![body.to_owned()];
         if !anchored {
             texts.push(format!("**/{body}"));

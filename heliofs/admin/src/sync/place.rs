@@ -545,13 +545,7 @@ impl Place {
     pub(crate) async fn delete(&self, object: &PlainObject) -> Result<bool, Trouble> {
         match &self.kind {
             Kinds::Tree(tree) => tree.delete(&object.key).await?,
-            Kinds::Bucket(bucket) => {
-                // An empty object that stands for a directory has lost the slash of its key in the listing.
-                if object.bytes == 0 && bucket.head(&object.key).await?.is_none() {
-                    return Ok(false);
-                }
-                bucket.delete(&object.key).await?;
-            }
+            Kinds::Bucket(bucket) => bucket.delete(&object.key).await?,
         }
         Ok(true)
     }

@@ -66,10 +66,6 @@ impl Default for Preserve {
     }
 }
 
-/// ext4, heliofs and JuiceFS show these names even when they hold no files.
-const IN_A_NEW_FILE_SYSTEM: [&str; 5] =
-    ["lost+found", ".trash", ".snapshots", ".stats", ".accesslog"];
-
 /// What a [`PreservingJob`] does with an entry of the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -146,7 +142,8 @@ impl PreservingJob {
         let entries = entries.while_(format_args!("read {}", from.url))?;
         let is_content = |(name, is_directory): (&OsString, &bool)| {
             let name = name.to_string_lossy();
-            !IN_A_NEW_FILE_SYSTEM.contains(&&*name) && filters.keeps_level(&name, *is_directory)
+            !super::IN_A_NEW_FILE_SYSTEM.contains(&&*name)
+                && filters.keeps_level(&name, *is_directory)
         };
         if options.rules.delete_dst && !entries.iter().any(is_content) {
             return Err(Error::new(format!(

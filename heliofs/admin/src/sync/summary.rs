@@ -164,7 +164,7 @@ impl Tally {
                 summary.checked += u64::from(done.checked);
                 summary.deleted += done.deleted;
                 summary.lost += u64::from(done.lost);
-                if done.marker || (done.checked && done.copied.is_none()) {
+                if done.checked && done.copied.is_none() {
                     summary.skipped += 1;
                 }
             }
@@ -199,12 +199,6 @@ impl Tally {
 
     pub(super) fn note(&self, line: &str) {
         self.progress.note(&Name(line.as_bytes()).to_string());
-    }
-
-    /// Whether so many failed, and nothing succeeded.
-    pub(crate) fn failed_only(&self, many: u64) -> bool {
-        let summary = self.summary.lock();
-        summary.failed >= many && [summary.copied, summary.checked, summary.deleted] == [0; 3]
     }
 
     pub(crate) fn summary(&self) -> Summary {

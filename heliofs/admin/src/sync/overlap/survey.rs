@@ -166,8 +166,6 @@ impl Surveyor<'_> {
                 let object = object.map_err(|error| place.failure("list", &error))?;
                 Ok(Listed {
                     key: object.key,
-                    // A directory marker has lost the slash of its key.
-                    may_be_directory: object.bytes == 0,
                     ..Listed::default()
                 })
             });
