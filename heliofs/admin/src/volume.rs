@@ -26,7 +26,7 @@ pub(crate) use self::shared::access::required_key;
 pub use self::shared::access::{ClusterAccess, Lazy, LazyCredentials};
 pub use self::shared::info::VolumeInfo;
 pub use self::shared::read_only_credentials::ReadOnlyCredentials;
-pub(crate) use self::shared::{dump_file, lineage, serialize, unstored};
+pub(crate) use self::shared::{dump_file, lineage, same_bucket, serialize, unstored};
 pub use self::shared::{fencing, holders, paths, storage};
 // The `heliofs` command needs these, but they are not a stable API.
 #[doc(hidden)]

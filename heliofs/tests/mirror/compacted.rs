@@ -1,6 +1,7 @@
 //! Files that the replica bucket has had survive a failover, although the source has compacted them.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::support::mirror::{
@@ -362,6 +363,60 @@ fn a_copy_of_the_replica_gets_what_was_replicated_since() {
     catch_up(&regions.source, &regions.mirror, VOLUME);
     copy_all(&regions.mirror);
     crate::support::mirror::give_bucket(&regions.mirror, VOLUME, &copy, &[]).success();
+    // The leader knows by this that a running worker still looks at the original.
+    let marker = |name| fs::read(regions.bucket(name).join(VOLUME).join(".heliofs-volume"));
+    assert_ne!(marker("copy").unwrap(), marker("mirror").unwrap());
     copy_all(&regions.mirror);
     assert!(regions.objects("copy") == regions.objects("mirror"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn former_objects_are_found_in_a_replica_that_has_got_a_new_address() {
+    let mut regions = replicated(1);
+    compact(&regions.source, &[]);
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    regions.source.kill_node(0);
+    fs::remove_dir_all(regions.bucket("source").join(VOLUME)).unwrap();
+    let renamed = regions.bucket("renamed");
+    fs::rename(regions.bucket("mirror"), &renamed).unwrap();
+    crate::support::mirror::give_bucket(&regions.mirror, VOLUME, &renamed, &[]).success();
+    promote(&regions.mirror, &FORCE).success();
+    // The mount looks for the former objects in the background.
+    let mount = Mount::of(&regions.mirror, VOLUME, &["--io-timeout", "1s"]);
+    for seed in 0..12 {
+        let read = || fs::read(mount.join(seed.to_string())).ok();
+        assert!(wait_for("the file", Duration::from_secs(90), read) == noise(200_000, seed));
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_reload_quarantines_no_object_that_the_source_has_freed() {
+    crate::support::always_upload();
+    let regions = Regions::start(1);
+    regions.give_bucket(&[]).success();
+    let mount = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
+    for seed in 0..12 {
+        fs::write(mount.join(seed.to_string()), noise(200_000, seed)).unwrap();
+    }
+    mount.unmount();
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    let prefix = regions.bucket("source").join(VOLUME);
+    let before = tree(&prefix);
+    compact(&regions.source, &[]);
+    catch_up(&regions.source, &regions.mirror, VOLUME);
+    let reload = ["mirror", "reload", &regions.mirror_url()];
+    regions.mirror.run(&reload).success();
+    wait_for_status(&regions.mirror, VOLUME, "the load", |it| it["loads"] == 2);
+    let objects = before.keys().map(|name| prefix.join(name));
+    let is_segment = |path: &PathBuf| path.is_file() && path.parent() != Some(&prefix);
+    for path in objects.filter(is_segment) {
+        fs::remove_file(path).unwrap();
+    }
+    // It fails for the objects that it does not find, but the mirror knows that nobody needs them.
+    regions
+        .mirror
+        .run(&["mirror", "worker", &regions.mirror_url(), "--once"]);
+    regions.complete();
 }

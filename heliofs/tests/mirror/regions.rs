@@ -419,3 +419,49 @@ fn a_promoted_region_learns_the_new_address_of_the_bucket_that_it_copies_from() 
     });
     assert_reads(&b, &["old"]);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_command_takes_an_outdated_copy_for_the_bucket() {
+    support::always_upload();
+    let a = cluster(&[]);
+    let (bucket, url) = (a.directory.join("store"), a.url());
+    let create = ["admin", "create", "block-store", &url, "--code", "main"];
+    let place = ["--storage", "file", "--bucket", text(&bucket)];
+    a.run(&[&create[..], &place].concat()).success();
+    a.run(&["format", &url, VOLUME, "--block-store", "main"])
+        .success();
+    let b = mirror(&a);
+    let outdated = |bucket: &Path, writer: &Cluster| {
+        let copy = bucket.with_extension("copy");
+        run(Command::new("cp").arg("-a").arg(bucket).arg(&copy)).success();
+        write(writer, "later");
+        copy
+    };
+    let copy = outdated(&bucket, &a);
+    catch_up(&a, &b, VOLUME);
+    let config = ["config", &b.volume_url(VOLUME), "--bucket", text(&copy)];
+    b.run(&config).failure(1, "only a copy");
+
+    let update = [
+        "admin",
+        "update",
+        "block-store",
+        &url,
+        "main",
+        "--bucket",
+        text(&copy),
+    ];
+    a.run(&update).failure(1, "only a copy");
+    fs::rename(&bucket, a.directory.join("away")).unwrap();
+    a.run(&update).failure(1, "lacks the object");
+    fs::rename(a.directory.join("away"), &bucket).unwrap();
+
+    let replica = b.directory.join("own");
+    give_bucket(&b, VOLUME, &replica, &[]).success();
+    b.run(&["mirror", "worker", &b.volume_url(VOLUME), "--once"])
+        .success();
+    promote(&b, &[]);
+    give_bucket(&b, VOLUME, &outdated(&replica, &b), &[]).failure(1, "only a copy");
+    assert_reads(&b, &["later"]);
+}

@@ -525,3 +525,19 @@ fn private_files_do_not_return_into_the_directory_of_another_user() {
     cluster.run(&put_back).success();
     assert_eq!(names(&results), ["secret"]);
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn private_files_do_not_return_into_a_public_directory_that_was_removed_later() {
+    use std::os::unix::fs::DirBuilderExt;
+
+    let (cluster, mount) = with_trash();
+    let results = mount.join("results");
+    fs::DirBuilder::new().mode(0o700).create(&results).unwrap();
+    fs::write(results.join("secret"), "mine").unwrap();
+    fs::remove_dir_all(&results).unwrap();
+    fs::create_dir(&results).unwrap();
+    fs::remove_dir(&results).unwrap();
+    put_back(&cluster, "/results").failure(1, "could not be restored");
+    assert!(!results.join("secret").exists());
+}

@@ -7,9 +7,9 @@ use heliofs_proto::v1::StorageConfig;
 use heliofs_sdk::{Error, Result};
 use meta_client::Cluster;
 
-use crate::volume::deployment;
-use crate::volume::lookup::prefix;
+use crate::volume::lookup::{self, prefix};
 use crate::volume::storage::{StorageKind, store_options};
+use crate::volume::{deployment, same_bucket};
 
 /// Creates the bucket unless it exists, and checks that its server accepts the credentials. The
 /// result has a virtual-hosted address if the server requires one.
@@ -64,25 +64,25 @@ pub async fn open_again(
     }
     for volume in &volumes {
         let uuid = volume.storage.clone().unwrap_or_default().uuid;
-        let open = |storage| Bucket::open(storage, prefix(volume), &store_options());
-        let (old, new) = (open(before)?, open(&now)?);
-        let elsewhere = match new.check_marker(&uuid).await {
-            Err(StoreError::NotFound { .. }) => true,
-            found => {
-                found?;
-                // One that can't be read any more has nothing that the new one lacks and could be given.
-                before.bucket != now.bucket
-                    && old.check_marker(&uuid).await.is_ok()
-                    && !new.is_same_as(&old, &uuid).await?
-            }
+        let [current, new] = [before, &now].map(|storage| StorageConfig {
+            uuid: uuid.clone(),
+            ..storage.clone()
+        });
+        let (target, prefix) = (lookup::target(cluster, &volume.name), prefix(volume));
+        let checked = match same_bucket::open_marked(&new, prefix).await {
+            Ok(_) => same_bucket::expect(&target, prefix, &current, &new).await,
+            Err(error @ StoreError::NotFound { .. }) => Err(error.into()),
+            Err(error) => return Err(error.into()),
         };
-        if elsewhere {
-            return Err(Error::new(format!(
-                "{} is not the bucket that the objects of `{}` are in",
-                now.bucket, volume.name
+        checked.map_err(|error| {
+            Error::new(format!(
+                "{} is not the bucket that the objects of `{}` are in: {}",
+                now.bucket,
+                volume.name,
+                error.message()
             ))
-            .hint("create another block store for it; `heliofs config --bucket` moves a volume"));
-        }
+            .hint("create another block store for it; `heliofs config --bucket` moves a volume")
+        })?;
     }
     Ok(now)
 }

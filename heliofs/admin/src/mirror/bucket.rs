@@ -2,7 +2,6 @@
 
 mod claim;
 
-use blockstore::Bucket;
 use blockstore::object::backend::layout::{Layout, PLACEHOLDER};
 use heliofs_proto::limits::REPLICA_USES_LEVEL;
 use heliofs_proto::lineage;
@@ -16,7 +15,7 @@ use self::claim::Claim;
 use crate::backup::sets;
 use crate::volume::lookup::prefix;
 use crate::volume::storage::{StorageKind, WriteSettings, store_options};
-use crate::volume::{LazyCredentials, guard};
+use crate::volume::{LazyCredentials, guard, same_bucket};
 
 /// What to change.
 #[derive(Clone, Debug, Default)]
@@ -184,8 +183,10 @@ pub async fn configure_with_mode(
             // The same whenever this bucket is asked for, and never the source's or another bucket's.
             let place = crc32fast::hash(format!("{} {}", own.storage, own.bucket).as_bytes());
             let uuid = lineage::replica_uuid(&source.uuid, status.cluster_id, place);
-            if let Some(known) = known.filter(|it| volume.mirror.is_none() && it.uuid != uuid) {
-                expect_same_bucket(&own, &prefix, &known.uuid).await?;
+            if let Some(known) = known.filter(|it| {
+                volume.mirror.is_none() && (it.uuid != uuid || it.bucket != own.bucket)
+            }) {
+                expect_same_bucket(target, &own, &prefix, known).await?;
             }
             blockstore::object::create_bucket(&own, &store_options()).await?;
             let claim = Claim {
@@ -198,9 +199,7 @@ pub async fn configure_with_mode(
                 force: options.force,
             };
             let claimed = Box::pin(claim.run()).await?;
-            if let Some(known) = known.filter(|known| known.uuid == claimed.uuid) {
-                emptied = claimed.is_new || may_be_copy(&own, known, &prefix).await;
-            }
+            emptied = claimed.is_new && known.is_some_and(|known| known.uuid == claimed.uuid);
             let uuid = claimed.uuid;
             let own = StorageConfig { uuid, ..own };
             if known.is_none_or(|known| known.uuid != own.uuid) {
@@ -236,17 +235,6 @@ pub async fn configure_with_mode(
     })
 }
 
-/// Whether `place` may be a copy of the `known` replica, and lack its later objects. The marker
-/// says only whose a bucket is.
-async fn may_be_copy(place: &StorageConfig, known: &StorageConfig, prefix: &str) -> bool {
-    let is_same = async {
-        let former = Bucket::open(known, prefix, &store_options())?;
-        let bucket = Bucket::open(place, prefix, &store_options())?;
-        bucket.is_same_as(&former, &known.uuid).await
-    };
-    place.bucket != known.bucket && !matches!(is_same.await, Ok(true))
-}
-
 /// An earlier leader would ignore the request's new fields. A current one asks the other nodes.
 pub(crate) async fn expect_replica_uses(cluster: &Cluster, what: &str) -> Result<()> {
     let answers = cluster.status_all().await;
@@ -261,14 +249,22 @@ pub(crate) async fn expect_replica_uses(cluster: &Cluster, what: &str) -> Result
 }
 
 /// The nodes give a promoted volume no other bucket, so none may be claimed or emptied for it.
-async fn expect_same_bucket(place: &StorageConfig, prefix: &str, uuid: &str) -> Result<()> {
-    let checked = async {
-        Bucket::open(place, prefix, &store_options())?
-            .check_marker(uuid)
-            .await
+async fn expect_same_bucket(
+    target: &Target,
+    place: &StorageConfig,
+    prefix: &str,
+    known: &StorageConfig,
+) -> Result<()> {
+    let place = StorageConfig {
+        uuid: known.uuid.clone(),
+        ..place.clone()
     };
-    checked.await.map_err(|error| {
+    let checked = async {
+        same_bucket::open_marked(&place, prefix).await?;
+        same_bucket::expect(target, prefix, known, &place).await
+    };
+    checked.await.map_err(|error: Error| {
         let why = "the volume is written here: its objects can't move to another bucket";
-        Error::new(format!("{why} ({error})")).hint("use `heliofs config --bucket`")
+        Error::new(format!("{why} ({})", error.message())).hint("use `heliofs config --bucket`")
     })
 }

@@ -212,6 +212,13 @@ pub async fn configure(
                     .hint("its changes stay, and these were not made; repeat the command"),
             );
         }
+        let role =
+            |it: &heliofs_proto::v1::Volume| (it.mirror.is_some(), it.position.map(|at| at.epoch));
+        if moving.is_some() && role(&now) != role(&volume) {
+            // The new source may be using the bucket that the move would mark as left.
+            return Err(Error::new("the volume has changed its source meanwhile")
+                .hint("it stays in its bucket; repeat the command at the present source"));
+        }
         let update = UpdateVolumeRequest {
             name: target.volume.clone(),
             settings: (settings != before).then_some(settings),

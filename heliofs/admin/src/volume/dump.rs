@@ -120,7 +120,13 @@ pub async fn dump(
     let copy = begin_copy(&moment, target, progress).await;
     moment.end().await;
     let begun = Instant::now();
-    let written = write(options, target, copy?, to, progress).await?;
+    let written = async { write(options, target, copy?, to, progress).await }.await;
+    if let (Err(_), Some(name)) = (&written, &options.hold) {
+        progress.note(&format!(
+            "note: the hold `{name}` stays, and keeps freed objects until you release it"
+        ));
+    }
+    let written = written?;
     if let Some(name) = &options.hold {
         // What only the dump before needed goes.
         hold_from(target, name, written.volume, written.position).await?;

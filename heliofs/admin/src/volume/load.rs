@@ -32,6 +32,10 @@ use crate::volume::dump_file::{Header, Reader, Storage};
 use crate::volume::storage::{ServerSideEncryption, StorageKind, WriteSettings, store_options};
 use crate::volume::{ClusterAccess, Lazy, LazyCredentials, guard, serialize};
 
+/// Only a backup in the volume's own bucket shows a later passphrase.
+const KEY_OF_DUMP: &str = "warning: the passphrase or the key of the dump's time applies; if it was \
+                           changed since, change it again with `heliofs config`";
+
 /// The log item level from which nodes know drill copies and backups. Earlier ones would load a
 /// writable volume, and ignore its second bucket and its tokens.
 const CURRENT_LEVEL: u32 = 7;
@@ -170,6 +174,8 @@ pub async fn load_with_sse(
             "note: the passphrase or the key has changed since the dump; the current one stays",
         );
         storage.encryption = Some(later);
+    } else if contents.is_err() && storage.encryption.is_some() {
+        progress.note(KEY_OF_DUMP);
     }
     let fence = match (&contents, &former.access) {
         _ if drill => None,
@@ -205,6 +211,9 @@ pub async fn load_with_sse(
             "warning: the loaded volume keeps its backup in its own bucket, which mounts can read; \
              run `heliofs backup create --bucket` to separate it again",
         );
+        if contents.is_ok() && storage.encryption.is_some() {
+            progress.note(KEY_OF_DUMP);
+        }
     }
     let mut succession =
         Succession::begin(options.mode, former, survey, &bucket, &target.cluster).await?;

@@ -2,6 +2,7 @@
 //!
 //! - `trash`: what lies there; `choice`: what of it is meant; `back`: what becomes of that
 
+mod access;
 mod back;
 mod choice;
 mod trash;

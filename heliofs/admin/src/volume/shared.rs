@@ -13,6 +13,7 @@ pub mod lookup;
 pub(crate) mod names;
 pub mod paths;
 pub(crate) mod read_only_credentials;
+pub(crate) mod same_bucket;
 pub mod segments;
 pub(crate) mod serialize;
 pub mod storage;

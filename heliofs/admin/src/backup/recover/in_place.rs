@@ -12,14 +12,14 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 
 use super::Recovered;
 use super::job::Job;
-use super::search::target;
 use crate::backup::origin::catch_up;
 use crate::backup::state::wait_for;
 use crate::backup::{At, Origin, failure};
 use crate::volume::guard::takeover;
 use crate::volume::load::LoadMode;
 use crate::volume::load::source::Succession;
-use crate::volume::{lineage, lookup, unstored};
+use crate::volume::lookup::target;
+use crate::volume::{lineage, lookup, snapshot, unstored};
 
 /// How long mounts may take to flush, and the leader to upload the last commits.
 const FLUSH_WITHIN: Duration = Duration::from_secs(30);
@@ -117,6 +117,9 @@ pub(super) async fn run(
     )
     .await?;
     let replayed = job.replay().await?;
+    if present.mirror.is_none() {
+        name_later_snapshots(job, name, replayed.replica.at().time).await?;
+    }
     let status = lineage::backup_status(job.cluster, name).await?;
     let mut begin = v1::LoadBegin {
         name: name.clone(),
@@ -141,6 +144,9 @@ pub(super) async fn run(
     }
     let stopped = stop(job, &present).await?;
     let prepared = async {
+        if present.mirror.is_none() && is_current {
+            expect_unchanged(job, &present, stopped).await?;
+        }
         let retention = settle(job, &present, stopped, &mut known).await?;
         if retention
             .horizon
@@ -190,6 +196,33 @@ pub(super) async fn run(
         ));
     }
     Ok(Some(recovered))
+}
+
+/// The volume was writable during the replay. The load would undo a new passphrase or new
+/// credentials, and begin the same epoch as another recovery.
+async fn expect_unchanged(job: &Job<'_>, before: &v1::Volume, stopped: Position) -> Result<()> {
+    let now = lookup::find(job.cluster, &before.name).await?;
+    let epoch = before.position.unwrap_or_default().epoch;
+    if (&now.storage, &now.second, stopped.epoch.0) != (&before.storage, &before.second, epoch) {
+        return Err(Error::new(
+            "another command has changed the volume's bucket, keys or epoch meanwhile",
+        )
+        .hint("its changes stay, and nothing was rolled back; repeat the command"));
+    }
+    Ok(())
+}
+
+/// Snapshots are part of the metadata, so a rollback drops those from after its `time`.
+async fn name_later_snapshots(job: &Job<'_>, volume: &str, time: i64) -> Result<()> {
+    let snapshots = snapshot::list(&target(job.cluster, volume), false).await?;
+    for dropped in snapshots.iter().filter(|it| it.created > time) {
+        job.progress.note(&format!(
+            "warning: this drops the later snapshot `{}`; `heliofs restore --at` can copy it until \
+             the backup's retention period ends",
+            dropped.name
+        ));
+    }
+    Ok(())
 }
 
 /// Flushes all mounts and makes the volume read-only. Returns its last position.

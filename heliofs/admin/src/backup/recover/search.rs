@@ -4,9 +4,8 @@ use blockstore::object::backend::layout;
 use heliofs_backup::catalog::Contents;
 use heliofs_backup::lineage::evidence;
 use heliofs_proto::v1::{AdminObject, BackupSecrets, StorageConfig, Volume, admin_object::Is};
-use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
-use meta_client::{Cluster, MetaUrl, Token};
+use meta_client::{Cluster, Token};
 
 use super::{Failed, RecoverOptions, stores};
 use crate::backup::origin::{Found, first_bucket};
@@ -26,18 +25,6 @@ pub(super) struct Backups {
     pub(super) secrets: Vec<BackupSecrets>,
     /// The wanted prefixes that have a volume's marker but no backup.
     without: Vec<Failed>,
-}
-
-/// The volume of this name in `cluster`.
-pub(super) fn target(cluster: &Cluster, name: &str) -> Target {
-    Target {
-        cluster: cluster.clone(),
-        url: MetaUrl {
-            peers: cluster.peers(),
-            volume: Some(name.to_owned()),
-        },
-        volume: name.to_owned(),
-    }
 }
 
 /// Why the volume at a prefix without a backup cannot be recovered. `None`: no volume is there.
@@ -96,7 +83,7 @@ impl Backups {
         }
         let mut backups = Self::default();
         for name in &options.volumes {
-            let mut found = Found::through(&target(cluster, name).located().await).await?;
+            let mut found = Found::through(&lookup::target(cluster, name).located().await).await?;
             let part = found.current().await.map_err(failure)?;
             found.secrets = part.contents.secrets(&hash(token.secret()));
             let head = found.volume.position.unwrap_or_default().into();

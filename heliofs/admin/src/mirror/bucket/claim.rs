@@ -12,6 +12,7 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 
 use crate::volume::guard::{self, Authority, Prefix};
 use crate::volume::lookup::prefix;
+use crate::volume::same_bucket;
 use crate::volume::storage::{self, store_options};
 
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(10);
@@ -34,7 +35,7 @@ pub(super) struct Claim<'a> {
 /// A prefix that is the mirror's.
 pub(super) struct Claimed {
     pub(super) uuid: String,
-    /// The prefix had no marker of this volume, so nothing is known about its objects.
+    /// Nothing is known about its objects.
     pub(super) is_new: bool,
 }
 
@@ -60,11 +61,17 @@ impl Claim<'_> {
         }
         match verdict {
             Adoption::Adopt => {
+                let is_replica = self.is_replica(&bucket, &marked).await;
+                if matches!(is_replica, Ok(false)) {
+                    // Workers that have not learned the address yet would report what they find in
+                    // the original. The leader rejects their reports by the uuid.
+                    return self.mark(&bucket, Some(&marked)).await;
+                }
                 storage::qualify(&bucket, self.own).await?;
                 // A shard may have lost its marker, and its objects with it.
                 let is_new = match bucket.check_marker(&marked).await {
                     Err(StoreError::NotFound { .. }) => true,
-                    checked => checked.map(|()| false)?,
+                    checked => checked.map(|()| is_replica.is_err())?,
                 };
                 bucket.claim_marker(&marked).await?;
                 Ok(Claimed {
@@ -94,6 +101,19 @@ impl Claim<'_> {
                 .with_kind(ErrorKind::AlreadyExists)
                 .hint("nothing was changed; each region needs a bucket of its own")),
         }
+    }
+
+    /// It is false if `bucket`, whose marker has the uuid `marked`, is a copy of the mirror's
+    /// replica, which may lack later objects.
+    async fn is_replica(&self, bucket: &Bucket, marked: &str) -> Result<bool, StoreError> {
+        let is_mirror = self.volume.mirror.is_some() && self.volume.second.is_some();
+        let replica = self.volume.storage.as_ref().filter(|_| is_mirror);
+        let Some(replica) = replica.filter(|it| it.uuid == marked && it.bucket != self.own.bucket)
+        else {
+            return Ok(true);
+        };
+        let former = same_bucket::open_marked(replica, prefix(self.volume)).await?;
+        bucket.is_same_as(&former, marked).await
     }
 
     /// A mirror adopts its former replica only while it follows. Without its source, that replica

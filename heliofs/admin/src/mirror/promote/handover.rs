@@ -161,9 +161,16 @@ pub(super) async fn hand_over(
                 .hint(unstored::HINT),
         );
     };
-    let waited = mirror
-        .cluster
-        .mirror_wait(&mirror.volume, at, false, timeout);
+    let is_sealed = theirs.mirror.as_ref().is_some_and(|it| it.sealed);
+    let waited = async {
+        if is_sealed {
+            return reach_seal(mirror, at, timeout).await;
+        }
+        mirror
+            .cluster
+            .mirror_wait(&mirror.volume, at, false, timeout)
+            .await
+    };
     let late = match waited.await {
         Ok((true, _)) => return Ok(at),
         Ok((false, applied)) => {
@@ -175,7 +182,7 @@ pub(super) async fn hand_over(
         Err(error) => format!("the mirror no longer responds: {error}"),
     };
     // By an earlier call of this command; with a fence store the source can take the marker back even so.
-    let is_final = theirs.fence.is_none() && theirs.mirror.is_some_and(|it| it.sealed);
+    let is_final = theirs.fence.is_none() && is_sealed;
     match take_back(source, mirror, &successor, at, theirs.fence).await {
         Ok(()) => Err(Error::new(format!("{late}: not promoted; the source is written again"))
             .hint("nothing is lost: try again when `heliofs mirror status` shows that the mirror follows")),
@@ -188,6 +195,24 @@ pub(super) async fn hand_over(
             false => way_back(source),
         })),
     }
+}
+
+/// Waits for the last position of a sealed source. A mirror that has it looks for the successor,
+/// and stops following if that rejects its token, so a wait would fail.
+async fn reach_seal(
+    mirror: &Target,
+    sealed: Position,
+    timeout: Duration,
+) -> Result<(bool, Position), ClusterError> {
+    let cluster = &mirror.cluster;
+    let waited = cluster
+        .mirror_wait(&mirror.volume, sealed, false, timeout)
+        .await;
+    if waited.is_err() && cluster.get_volume(&mirror.volume).await?.position == Some(sealed.into())
+    {
+        return Ok((true, sealed));
+    }
+    waited
 }
 
 /// What to do about a mirror that was not promoted after the hand-over became final: its source is not written again.
@@ -289,10 +314,7 @@ pub(super) async fn seal(
         // It may be in the log.
         error => Error::from(error).hint(REPEAT),
     })?;
-    let waited = mirror
-        .cluster
-        .mirror_wait(&mirror.volume, sealed, false, timeout);
-    let late = match waited.await {
+    let late = match reach_seal(mirror, sealed, timeout).await {
         Ok((true, _)) => return Ok(sealed),
         Ok((false, applied)) => {
             format!(

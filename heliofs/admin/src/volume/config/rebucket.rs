@@ -3,7 +3,7 @@
 
 mod unfinished;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use blockstore::object::create_bucket;
@@ -15,7 +15,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_backup::index::DIRECTORY;
 use heliofs_backup::lineage::{Claim, Standing, evidence};
-use heliofs_proto::ids::{SegmentId, VolumeId};
+use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{StorageConfig, Volume};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::internal::readdress::LOOK_EVERY;
@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use crate::cluster::nodes;
 use crate::progress::{Progress, Silent, Unit};
 use crate::volume::guard::{self, Authority};
+use crate::volume::same_bucket::{self, expect_all_segments, open_marked};
 use crate::volume::{lookup, segments};
 
 /// Objects under way at once.
@@ -74,20 +75,26 @@ impl Move {
     ) -> Result<Self> {
         let (options, prefix) = (StoreOptions::default(), lookup::prefix(volume));
         let marked = open_marked(new, prefix).await;
+        let current = volume.storage.clone().unwrap_or_default();
         if lookup::borrows_bucket(volume) {
             if marked.is_err() {
                 lookup::not_demoted(volume)?;
             }
             // The objects are the source's, so only the address by which they are read may change.
-            return marked.map(|_| Self::to(volume, new)).map_err(|error| {
+            let checked = match marked {
+                Ok(_) if abandon => Ok(()),
+                Ok(_) => same_bucket::expect(target, prefix, &current, new).await,
+                Err(error) => Err(error.into()),
+            };
+            return checked.map(|()| Self::to(volume, new)).map_err(|error| {
                 Error::new(format!(
-                    "{} does not own its objects and cannot move them: {error}",
-                    volume.name
+                    "{} does not own its objects and cannot move them: {}",
+                    volume.name,
+                    error.message()
                 ))
                 .hint("give another address of the same bucket, or use `heliofs mirror bucket`")
             });
         }
-        let current = volume.storage.clone().unwrap_or_default();
         let from = segments::marked_shards(&current, prefix, &options).await;
         for bucket in from.iter().flatten().chain(&marked) {
             guard::ownership(authority, volume, bucket)
@@ -243,12 +250,18 @@ impl Move {
             evidence::markers(old).await?;
         }
         for (old, _) in &self.pairs {
-            match old.leave(&self.storage.uuid, &self.storage.bucket).await {
-                // Mounts also stop because the cluster names another address.
-                Err(StoreError::Denied { .. }) => {}
-                left => left?,
+            // Other mounts stop because the cluster names another address.
+            if let Err(error) = old.leave(&self.storage.uuid, &self.storage.bucket).await {
+                progress.note(&format!(
+                    "warning: cannot mark the former bucket as left, so clients with a --bucket of \
+                     their own keep storing there until you change it: {error}"
+                ));
             }
         }
+        progress.note(
+            "copying what mounts still store in the former bucket; if this is interrupted, repeat \
+             the command before you delete that bucket",
+        );
         let mut until = Instant::now() + HEARD_WITHIN;
         let (mut is_last, mut has_said) = (false, false);
         while !is_last {
@@ -356,13 +369,6 @@ pub(crate) async fn has_unfinished_move(bucket: &Bucket) -> Result<bool> {
     Ok(false)
 }
 
-async fn open_marked(storage: &StorageConfig, prefix: &str) -> Result<Bucket, StoreError> {
-    // Opening fails for a directory that does not exist.
-    let bucket = Bucket::open(storage, prefix, &StoreOptions::default())?;
-    bucket.check_owner().await?;
-    Ok(bucket)
-}
-
 /// Opens a shard of the bucket that the `marker` of an interrupted move names.
 async fn open_former(volume: &Volume, marker: &[u8], index: usize, key: &AgeKey) -> Result<Bucket> {
     let current = volume.storage.clone().unwrap_or_default();
@@ -419,36 +425,6 @@ async fn expect_nothing_lost(from: &[Shard], marked: Option<&Bucket>) -> Result<
         );
     }
     Ok(())
-}
-
-/// Fails if the `new` bucket lacks a segment, although the current one is `lost`. Another tool may
-/// have copied the marker long ago.
-async fn expect_all_segments(target: &Target, new: &Bucket, lost: &StoreError) -> Result<()> {
-    let session = target.session(true).await?;
-    let missing = async {
-        let (mut pages, mut ids) = (segments::Live::after(&session, 0), HashSet::new());
-        while let Some(page) = pages.next_page().await? {
-            ids.extend(page.iter().map(|segment| segment.id));
-        }
-        for (name, _) in new.list("").await? {
-            segments::parse_name(&name).map(|id| ids.remove(&id.0));
-        }
-        for id in ids {
-            // It may have been freed and deleted meanwhile.
-            if segments::record(&session, id).await?.is_some() {
-                return Ok(Some(SegmentId(id).object_name()));
-            }
-        }
-        Ok::<_, Error>(None)
-    };
-    let missing = missing.await;
-    session.detach().await;
-    missing?.map_or(Ok(()), |name| {
-        Err(Error::new(format!(
-            "cannot copy from the current bucket, and the new one lacks the object {name}: {lost}"
-        ))
-        .hint("nothing was changed; if it is lost, --abandon-bucket switches without copying"))
-    })
 }
 
 /// A segment with wrong checksums counts only if it arrives like that twice in a row. It is damaged

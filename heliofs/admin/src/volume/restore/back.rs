@@ -11,6 +11,7 @@ use heliofs_sdk::{Error, Result};
 use meta_client::{ClientError, Session};
 use meta_core::trash::NAMES;
 
+use super::access::Access;
 use super::choice::{Choice, belongs_to};
 use super::trash::{Removal, text};
 use crate::progress::{Silent, Stage};
@@ -167,7 +168,7 @@ impl Planner<'_> {
         let place = (parent, removal.name.clone());
         if let Some(taker) = self.taken.get(&place) {
             return Ok(match removal.is_full {
-                false => Ok(*taker),
+                false => self.merge(removal.ino, *taker).await?,
                 true => Err(Stays::by(FsError::Exists)),
             });
         }
@@ -175,14 +176,7 @@ impl Planner<'_> {
         match there.await {
             // What was in it goes there.
             Ok((attr, _)) if attr.kind() == FileKind::Directory && !removal.is_full => {
-                match self.session.get_attr(Ino(removal.ino)).await {
-                    Ok((removed, _)) if admits_more(&attr, &removed) => Ok(Err(Stays::Stuck(
-                        "a directory of that name exists again, and admits more users".to_owned(),
-                    ))),
-                    Ok(_) => Ok(Ok(attr.ino)),
-                    Err(ClientError::Verdict(verdict)) => Ok(Err(Stays::by(verdict))),
-                    Err(error) => Err(error.into()),
-                }
+                self.merge(removal.ino, attr.ino).await
             }
             Ok(_) => Ok(Err(Stays::by(FsError::Exists))),
             Err(ClientError::Verdict(FsError::NotFound)) => {
@@ -200,6 +194,21 @@ impl Planner<'_> {
                 });
                 Ok(Ok(removal.ino))
             }
+            Err(ClientError::Verdict(verdict)) => Ok(Err(Stays::by(verdict))),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Decides whether the contents of the directory `removed` may go into `other`.
+    async fn merge(&self, removed: u64, other: u64) -> Result<Result<u64, Stays>> {
+        match futures::try_join!(
+            Access::of(self.session, removed),
+            Access::of(self.session, other)
+        ) {
+            Ok((removed, theirs)) if theirs.admits_more_than(&removed) => Ok(Err(Stays::Stuck(
+                "a directory of that name exists again, and admits more users".to_owned(),
+            ))),
+            Ok(_) => Ok(Ok(other)),
             Err(ClientError::Verdict(verdict)) => Ok(Err(Stays::by(verdict))),
             Err(error) => Err(error.into()),
         }
@@ -301,15 +310,6 @@ impl Planner<'_> {
         plan.stays.sort_by_key(|(at, _)| *at);
         plan
     }
-}
-
-/// Whether the `existing` directory lets somebody pass whom the `removed` one kept out.
-fn admits_more(existing: &v1::Attr, removed: &v1::Attr) -> bool {
-    let admits_group = |attr: &v1::Attr| (attr.mode & 0o010 != 0).then_some(attr.gid);
-    removed.mode & 0o001 == 0
-        && (existing.mode & 0o001 != 0
-            || ![0, removed.uid].contains(&existing.uid)
-            || admits_group(existing).is_some_and(|gid| admits_group(removed) != Some(gid)))
 }
 
 /// What has a name now.

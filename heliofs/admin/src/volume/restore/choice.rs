@@ -69,7 +69,11 @@ impl Choice {
 
     fn covers(&self, removal: &Removal, path: Option<&String>) -> bool {
         let in_hour = |hour: &String| removal.hour.starts_with(hour.as_bytes());
-        let below = |above: &String| path.is_some_and(|path| is_below(path, above));
+        // A database is not whole without its log.
+        let is_log =
+            |path: &str, of: &str| matches!(path.strip_prefix(of), Some("-wal" | "-journal"));
+        let below =
+            |above: &String| path.is_some_and(|it| is_below(it, above) || is_log(it, above));
         let only_removals = self.hours.is_empty() && self.paths.is_empty();
         (!only_removals || self.removals.is_empty())
             && (self.hours.is_empty() || self.hours.iter().any(in_hour))
@@ -217,6 +221,15 @@ mod tests {
             let left = choice.take_earlier(&mut vec![0, 1], &removals, &paths);
             assert_eq!(left.is_empty(), was_refilled);
         }
+    }
+
+    #[test]
+    fn a_database_is_chosen_with_its_log() {
+        let names = ["db", "db-wal", "db-old"];
+        let removals = names.map(|name| removal("2026-11-22-07", 1, 12, name));
+        let paths = names.map(|name| Some(format!("/{name}")));
+        let choice = Choice::parse(&["/db".to_owned()]).unwrap();
+        assert_eq!(choice.choose(&removals, &paths), [0, 1]);
     }
 
     #[test]

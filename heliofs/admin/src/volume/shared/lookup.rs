@@ -1,14 +1,27 @@
 //! Looks a volume up, and where its objects are.
 
 use heliofs_proto::v1::Volume;
+use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
-use meta_client::ClusterError;
+use meta_client::{Cluster, ClusterError, MetaUrl};
 
 /// The volume with its secrets.
 pub async fn find(cluster: &meta_client::Cluster, name: &str) -> Result<Volume> {
     match cluster.get_volume(name).await {
         Err(ClusterError::NotFound(_)) => Err(Error::no_volume(name)),
         other => Ok(other?),
+    }
+}
+
+/// The volume of this name in `cluster`.
+pub(crate) fn target(cluster: &Cluster, name: &str) -> Target {
+    Target {
+        cluster: cluster.clone(),
+        url: MetaUrl {
+            peers: cluster.peers(),
+            volume: Some(name.to_owned()),
+        },
+        volume: name.to_owned(),
     }
 }
 
