@@ -27,6 +27,8 @@ WRITE_BYTES = 1 << 20
 # Python normally shows no traceback for these, so nobody would see a note on them.
 SILENT_EXCEPTIONS = (SystemExit, GeneratorExit, StopIteration, StopAsyncIteration)
 
+NO_SPACE = (errno.EDQUOT, errno.ENOSPC)
+
 INTERRUPTED = "was interrupted, so its unflushed writes may be lost"
 
 
@@ -219,6 +221,9 @@ class Writer(io.RawIOBase):
             raise ValueError("I/O operation on closed file")
         if self._is_incomplete:
             self._claim.check_write()
+            # The end of a `with` block must not hide why its write has failed.
+            if isinstance(cause := self._exception(), OSError) and cause.errno in NO_SPACE:
+                raise OSError(cause.errno, cause.strerror, self.path)
             message = "an earlier write failed or was interrupted; write the file again"
             raise OSError(errno.EIO, message, self.path)
         return self._sink

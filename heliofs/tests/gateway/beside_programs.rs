@@ -278,9 +278,16 @@ fn a_prefix_through_a_link_to_a_directory_never_lists_as_empty() {
     fs::create_dir_all(mount.join("bucket/run/deep")).unwrap();
     fs::write(mount.join("bucket/run/deep/model"), "weights").unwrap();
     symlink("run", mount.join("bucket/latest")).unwrap();
+    symlink(mount.join("bucket/run"), mount.join("bucket/absolute")).unwrap();
+    symlink("../other", mount.join("bucket/beyond")).unwrap();
     symlink("run/deep/model", mount.join("bucket/file")).unwrap();
     let list = |prefix| gateway.ask("GET", &format!("bucket?list-type=2&prefix={prefix}"), &[]);
-    for prefix in ["latest%2F", "latest%2Fdeep%2Fmo"] {
+    for prefix in [
+        "latest%2F",
+        "latest%2Fdeep%2Fmo",
+        "absolute%2F",
+        "beyond%2F",
+    ] {
         expect(list(prefix), 400, &["symbolic link"]);
     }
     for prefix in ["file%2F", "missing%2F", "run%2Fother"] {
@@ -346,6 +353,12 @@ fn a_copy_of_a_private_file_is_private_also_if_it_is_made_in_parts() {
         let path = |kind: &str| format!("bucket/{kind}-{given:o}");
         fs::write(mount.join(path("source")), "secret").unwrap();
         fs::set_permissions(mount.join(path("source")), Permissions::from_mode(given)).unwrap();
+        chown(mount.join(path("source")), Some(1000), Some(2000)).unwrap();
+        let owner = if wanted == 0o644 {
+            (0, 0)
+        } else {
+            (1000, 2000)
+        };
         let source = format!("x-amz-copy-source: {}", path("source"));
         expect(gateway.ask("PUT", &path("whole"), &[&source]), 200, &[]);
 
@@ -363,8 +376,9 @@ fn a_copy_of_a_private_file_is_private_also_if_it_is_made_in_parts() {
         let completed = gateway.ask_with("POST", &format!("{parts}?uploadId={id}"), &["-d", &list]);
         expect(completed, 200, &["CompleteMultipartUploadResult"]);
         for copy in ["whole", "parts"].map(|kind| mount.join(path(kind))) {
-            let mode = File::open(&copy).unwrap().metadata().unwrap().mode();
-            assert_eq!(mode & 0o777, wanted, "{copy:?}");
+            let found = File::open(&copy).unwrap().metadata().unwrap();
+            assert_eq!(found.mode() & 0o777, wanted, "{copy:?}");
+            assert_eq!((found.uid(), found.gid()), owner, "{copy:?}");
         }
     }
 }

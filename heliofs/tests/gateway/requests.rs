@@ -292,3 +292,28 @@ fn a_gateway_takes_a_passphrase_file_and_gives_swift_the_scheme_of_the_request()
         );
     }
 }
+
+#[test]
+fn swift_shows_a_folder_of_an_s3_client_as_a_directory() {
+    let (_cluster, gateway) = gateway_alone(&[]);
+    let kind = ["content-type: application/x-directory"];
+    expect(gateway.ask("PUT", "bucket/folder/", &kind), 200, &[]);
+    let login = swift_login(&gateway, &gateway.url);
+    let token = format!("x-auth-token: {}", header(&login, "x-auth-token"));
+    let url = format!("{}/bucket/folder/", header(&login, "x-storage-url"));
+    let shown = ["content-type: application/directory"];
+    expect(curl(&["-H", &token, &url]), 200, &shown);
+}
+
+#[test]
+fn a_reversed_swift_listing_goes_on_after_a_directory() {
+    let (_cluster, gateway) = gateway_alone(&[]);
+    for key in ["bucket/a", "bucket/log/", "bucket/log.1"] {
+        expect(gateway.ask("PUT", key, &[]), 200, &[]);
+    }
+    let login = swift_login(&gateway, &gateway.url);
+    let token = format!("x-auth-token: {}", header(&login, "x-auth-token"));
+    let url = header(&login, "x-storage-url");
+    let url = format!("{url}/bucket?reverse=true&marker=log");
+    expect(curl(&["-H", &token, &url]), 200, &["log.1\na\n"]);
+}

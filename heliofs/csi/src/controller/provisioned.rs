@@ -131,6 +131,12 @@ pub(super) async fn create(
         }
     }
     build(backend, id, &wanted, limits, source).await?;
+    // Another controller may have removed the directory meanwhile.
+    if backend.find(&id.path).await?.is_none() {
+        return Err(Status::aborted(format!(
+            "{id} was removed while it was created"
+        )));
+    }
     Ok(capacity.quota())
 }
 

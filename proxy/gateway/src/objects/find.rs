@@ -89,21 +89,24 @@ impl Object {
 impl Objects {
     /// Errors: `NoBucket`, `NotFound`.
     pub async fn find(&self, bucket: &str, key: &str) -> Result<Object, Error> {
-        self.find_with(bucket, key, Some(EXTENTS)).await
+        let found = self.find_with(bucket, key, Some(EXTENTS)).await;
+        found?.ok_or(Error::NotFound)
     }
 
     /// Like [`Self::find`], for a caller that does not depend on the content. Asking for extents is
     /// an open, which waits for the file's writers and fails if they cannot flush.
     pub(crate) async fn look_up(&self, bucket: &str, key: &str) -> Result<Object, Error> {
-        self.find_with(bucket, key, None).await
+        let found = self.find_with(bucket, key, None).await;
+        found?.ok_or(Error::NotFound)
     }
 
-    async fn find_with(
+    /// `None`: the key passes a link that leaves the bucket.
+    pub(super) async fn find_with(
         &self,
         bucket: &str,
         key: &str,
         extents: Option<u32>,
-    ) -> Result<Object, Error> {
+    ) -> Result<Option<Object>, Error> {
         let base = self.base(bucket)?;
         let Ok(key) = Key::parse(key) else {
             self.bucket(bucket).await?;
@@ -127,7 +130,10 @@ impl Objects {
             if last.kind() == FileKind::Symlink {
                 let target = self.session().read_link(Ino(last.ino)).await?;
                 let at = there - base.len();
-                names = follow(&names, at, &target).ok_or(Error::NotFound)?;
+                let Some(followed) = follow(&names, at, &target) else {
+                    return Ok(None);
+                };
+                names = followed;
                 continue;
             }
             let expected = match key.is_directory {
@@ -148,11 +154,11 @@ impl Objects {
                 let name = std::str::from_utf8(&xattr.name).ok()?;
                 Some((name.strip_prefix("user.")?.to_owned(), xattr.value))
             });
-            return Ok(Object {
+            return Ok(Some(Object {
                 meta: meta.collect(),
                 extents: found.extents.unwrap_or_default(),
                 ..Object::of(last, &found.etag)
-            });
+            }));
         }
         Err(Error::NotFound)
     }

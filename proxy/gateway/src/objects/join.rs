@@ -8,7 +8,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, command::Op};
 
 use super::parts::{no_upload, random_name};
-use super::put::mode_of_copy;
+use super::private::Private;
 use super::{Error, New, Object, Objects};
 
 /// Ranges that are shared at once.
@@ -18,8 +18,8 @@ const AT_ONCE: usize = 32;
 pub(super) struct Joined {
     pub(super) directory: Ino,
     pub(super) name: Bytes,
-    /// What it gets unless it replaces a file. 0 is the default.
-    pub(super) mode: u32,
+    /// The private files among its sources.
+    pub(super) private: Vec<Private>,
 }
 
 impl Objects {
@@ -42,7 +42,10 @@ impl Objects {
             let file = Joined {
                 directory: upload.ino,
                 name: joined,
-                mode: mode_of_copy(sources.iter().map(|(source, _)| source.mode)),
+                private: sources
+                    .iter()
+                    .filter_map(|(source, _)| Private::of(source))
+                    .collect(),
             };
             self.put_joined(bucket, key, file, etag, new).await
         };
@@ -63,11 +66,10 @@ impl Objects {
         let put = v1::Put {
             from_parent: file.directory.0,
             from_name: file.name.clone(),
-            mode: file.mode,
             etag: new.record(&etag),
             ..v1::Put::default()
         };
-        let placed = self.place(bucket, key, put, new).await;
+        let placed = self.place_copy(bucket, key, put, new, &file.private).await;
         if placed.is_err() {
             self.discard(file.directory, file.name).await;
         }

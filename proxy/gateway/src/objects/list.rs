@@ -159,7 +159,7 @@ impl Objects {
         if found.attrs.last().map(v1::Attr::kind) != Some(FileKind::Symlink) {
             return Ok(());
         }
-        match self.look_up(bucket, &prefix[..=end]).await {
+        match self.find_with(bucket, &prefix[..=end], None).await {
             Err(Error::NotFound) => Ok(()),
             Err(error) => Err(error),
             Ok(_) => Err(Error::BadName(

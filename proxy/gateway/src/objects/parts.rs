@@ -13,7 +13,8 @@ use md5::{Digest, Md5};
 use meta_client::ClientError;
 
 use super::join::Joined;
-use super::put::{Condition, NO_BYTES, mode_of_copy};
+use super::private::Private;
+use super::put::{Condition, NO_BYTES};
 use super::{Error, Key, New, Object, Objects, Written, name};
 
 /// Least bytes of a part that is not the last. Source: the limit of S3.
@@ -27,9 +28,6 @@ const KEY: &str = "object.key";
 
 /// See [`Upload::sum`]; an attribute, too.
 const SUM: &str = "object.sum";
-
-/// An attribute for each private source of a part begins like this, and ends with an octal mode.
-const MODE: &str = "object.mode.";
 
 /// Uploads that are looked at at once.
 const AT_ONCE: usize = 32;
@@ -300,11 +298,10 @@ impl Objects {
             range.end,
         );
         let etag = name::hex(&Md5::digest(format!("{of:?}")));
-        let mode = mode_of_copy([source.attr.mode]);
-        if mode != 0 {
+        if let Some(private) = Private::of(&source.attr) {
             let note = Op::SetXattr(v1::SetXattr {
                 ino: upload.ino.0,
-                name: format!("user.{MODE}{mode:o}").into(),
+                name: format!("user.{}", private.note()).into(),
                 ..v1::SetXattr::default()
             });
             self.change(note).await.map_err(no_upload)?;
@@ -396,10 +393,11 @@ impl Objects {
             .map(|part| (part.attr, 0..part.attr.size))
             .collect();
         let sizes = sizes(parts.iter().map(|part| part.attr.size));
-        let noted = |name: &str| u32::from_str_radix(name.strip_prefix(MODE)?, 8).ok();
         let meta = upload.meta.clone().into_iter();
         let new = New {
-            meta: meta.filter(|(name, _)| noted(name).is_none()).collect(),
+            meta: meta
+                .filter(|(name, _)| Private::noted(name).is_none())
+                .collect(),
             sums: format!("{sizes} {sums}").trim().to_owned(),
             only_if,
         };
@@ -408,7 +406,11 @@ impl Objects {
         let whole = Joined {
             directory: upload.ino,
             name: self.joined(upload.ino, "whole", &sources).await?,
-            mode: mode_of_copy(upload.meta.keys().filter_map(|name| noted(name))),
+            private: upload
+                .meta
+                .keys()
+                .filter_map(|name| Private::noted(name))
+                .collect(),
         };
         let put = self.put_joined(bucket, &upload.key, whole, etag, &new);
         let object = put.await?;

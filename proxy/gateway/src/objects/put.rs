@@ -7,6 +7,7 @@ use heliofs_proto::names::is_internal;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use meta_client::ClientError;
 
+use super::private::Private;
 use super::{Error, Key, Object, Objects, Written};
 
 /// How often a condition is looked at anew when others are faster.
@@ -60,13 +61,6 @@ impl New<'_> {
             false => format!("{etag} {}", self.sums).into(),
         }
     }
-}
-
-/// The mode for a new copy of files with these modes. It is 0, the default, unless one is private.
-pub(super) fn mode_of_copy(sources: impl IntoIterator<Item = u32>) -> u32 {
-    let private = sources.into_iter().filter(|mode| mode & 0o004 == 0);
-    let common = private.reduce(|one, other| one & other);
-    common.map_or(0, |mode| 0o600 | mode & 0o060)
 }
 
 /// The fields of a command that removes an object.
@@ -141,21 +135,38 @@ impl Objects {
         put: v1::Put,
         new: &New<'_>,
     ) -> Result<Object, Refused> {
+        self.place_copy(bucket, key, put, new, &[]).await
+    }
+
+    /// Like `place`, for content from these private `sources`.
+    pub(super) async fn place_copy(
+        &self,
+        bucket: &str,
+        key: &str,
+        put: v1::Put,
+        new: &New<'_>,
+        sources: &[Private],
+    ) -> Result<Object, Refused> {
         let base = self.base(bucket)?;
         let parsed = Key::parse(key)?;
         // No listing would show such an object.
         if !put.remove && parsed.names.iter().any(|name| is_internal(name, false)) {
             return Err(Error::BadName("heliofs reserves a part of this key for itself").into());
         }
+        let path = [&base[..], &parsed.names].concat();
+        // A removal must not take the directory of a share along.
+        let is_above = |share: &&Vec<Bytes>| share.len() < path.len() && path.starts_with(share);
+        let shares = self.shares.values().filter(|it| put.remove && is_above(it));
         let put = v1::Put {
             directory: Ino::ROOT.0,
-            known_names: base.len() as u32,
-            path: [&base[..], &parsed.names].concat(),
+            known_names: shares.map(Vec::len).fold(base.len(), usize::max) as u32,
+            path,
             kind: match parsed.is_directory {
                 true => FileKind::Directory as i32,
                 false => FileKind::File as i32,
             },
             xattrs: new.xattrs(),
+            mode: sources.first().map_or(put.mode, |_| Private::FIRST_MODE),
             ..put
         };
         if put.path.len() > PUT_NAMES_MAX {
@@ -180,7 +191,13 @@ impl Objects {
                 ..put.clone()
             });
             let error = match self.grow(op).await {
-                Ok(reply) => return Ok(Object::of(reply.attr.unwrap_or_default(), &put.etag)),
+                Ok(reply) => {
+                    let attr = reply.attr.unwrap_or_default();
+                    if reply.created {
+                        self.hand_over(&attr, sources).await?;
+                    }
+                    return Ok(Object::of(attr, &put.etag));
+                }
                 Err(error) => error,
             };
             let is_taken = match error {
@@ -259,11 +276,14 @@ impl Objects {
                 false => new.record(&source.etag),
             },
             dropped_xattrs: new.dropped(source),
-            mode: mode_of_copy(is_file.then_some(source.attr.mode)),
             ..v1::Put::default()
         };
         let whole = source.attr.size;
-        match self.place(bucket, key, put, new).await {
+        let private = Private::of(&source.attr).filter(|_| is_file);
+        match self
+            .place_copy(bucket, key, put, new, private.as_slice())
+            .await
+        {
             Err(Refused {
                 error: Error::TooManyParts,
                 ..

@@ -143,21 +143,15 @@ impl Swift {
             after: before.to_owned(),
             max,
         };
-        // A directory goes by its name without a slash; its key has one.
-        let key = format!("{before}/");
-        if !before.is_empty() && (ask.delimiter != "/" || ask.prefix == key) {
-            let first = Ask {
-                prefix: key.clone(),
-                delimiter: "/".to_owned(),
-                after: String::new(),
-                max: 1,
-            };
-            // Only a directory that is listed can have been the last entry of a page.
-            let listed = self.objects.list(name, &first).await?.objects;
-            if listed.first().is_some_and(|it| it.key == key) {
-                ask.after = key;
-            }
+        if let Some(key) = self.directory_key(name, &ask, before).await? {
+            ask.after = key;
         }
+        let last = if window.is_reversed {
+            self.directory_key(name, &ask, behind).await?
+        } else {
+            None
+        };
+        let behind = last.as_deref().unwrap_or(behind);
         let mut entries: Vec<(String, Map<String, Value>)> = Vec::new();
         // The last ones are known when all are.
         while window.is_reversed || entries.len() < max {
@@ -186,5 +180,30 @@ impl Swift {
         window.order(&mut entries);
         let entries = entries.into_iter().map(|(_, entry)| entry).collect();
         Ok(with(format.write(("container", name), entries), &headers))
+    }
+
+    /// The key of the directory that `marker` names, if any. Its name lacks the final slash.
+    async fn directory_key(
+        &self,
+        container: &str,
+        ask: &Ask,
+        marker: &str,
+    ) -> Result<Option<String>, crate::objects::Error> {
+        let key = format!("{marker}/");
+        if marker.is_empty() || ask.delimiter == "/" && ask.prefix != key {
+            return Ok(None);
+        }
+        let first = Ask {
+            prefix: key.clone(),
+            delimiter: "/".to_owned(),
+            after: String::new(),
+            max: 1,
+        };
+        // Only a directory that is listed can have been the last entry of a page.
+        let listed = self.objects.list(container, &first).await?.objects;
+        Ok(listed
+            .first()
+            .is_some_and(|it| it.key == key)
+            .then_some(key))
     }
 }

@@ -158,11 +158,15 @@ impl Swift {
                 Ok(StatusCode::ACCEPTED.into_response())
             }
             "DELETE" => {
-                let object = match self.objects.look_up(container, name).await {
-                    Err(Error::NotFound) => self.find(container, name).await?,
-                    found => found?,
+                let found = match self.objects.look_up(container, name).await {
+                    Err(Error::NotFound) => self.find(container, name).await,
+                    found => found,
                 };
-                let key = key_of(&object, name);
+                let key = match found {
+                    // It may be a link whose target is gone.
+                    Err(Error::NotFound) => name.to_owned(),
+                    found => key_of(&found?, name),
+                };
                 self.objects.remove(container, &key, None).await?;
                 Ok(StatusCode::NO_CONTENT.into_response())
             }
@@ -196,6 +200,8 @@ impl Swift {
         ];
         let kept = KEPT
             .iter()
+            // Clients know a directory only by its type, and those of S3 store other ones.
+            .filter(|(header, _)| !is_directory || *header != "content-type")
             .filter_map(|(header, name)| Some(((*header).to_owned(), text(name)?)));
         headers.extend(kept);
         if !object.has_md5() {
