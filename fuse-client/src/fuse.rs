@@ -213,10 +213,12 @@ impl Filesystem for Adapter {
         if name.as_bytes() == PROBE_DIRECTORY && self.probe_of(request).is_some() {
             return reply.entry(&probes::LIFETIME, &probes::directory(), reply::GENERATION);
         }
+        let record = self.unanswered.lookup(request, parent, name.as_bytes());
         let parent = self.real(parent);
         let (name, thread) = (bytes(name), request.pid());
         let arguments = format_args!("{parent},{}", Name(&name));
-        let asked = self.asked(request, Op::Lookup, arguments);
+        let mut asked = self.asked(request, Op::Lookup, arguments);
+        asked.record = record;
         let answer = reply::looked(reply, parent.0, name.clone());
         let scope = Scope::of(Kind::Query).name(parent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
@@ -224,7 +226,12 @@ impl Filesystem for Adapter {
             let looked = match &name[..] {
                 b"." => Looked::Found(fs.get_attr(parent.0).await?),
                 b".." => Looked::Found(fs.get_attr(fs.parent_of(parent.0).await?).await?),
-                _ => fs.lookup_by(thread, parent.0, &name).await?,
+                _ => {
+                    let lookup = fs.lookup_by(thread, parent.0, &name);
+                    fs.kernel_side()
+                        .looking_up((parent.0, &name), lookup)
+                        .await?
+                }
             };
             if let Looked::Found(entry) = &looked {
                 fs.refresher().before_entry(&entry.attr).await;
@@ -315,8 +322,9 @@ impl Filesystem for Adapter {
             reply::attr(reply, Recipient::Changer),
             move |fs| async move {
                 // As a write, ftruncate fails after a lost lock.
-                if let Some(handle) = changes.size.and(handle) {
-                    if fs.file(handle.0)?.is_cleanup(caller.pid) {
+                if let Some((size, handle)) = changes.size.zip(handle) {
+                    let is_cut = !fs.refresher().may_extend(ino.0, size + 1);
+                    if fs.file(handle.0)?.is_cleanup(caller.pid, is_cut) {
                         return fs.get_attr(ino.0).await;
                     }
                 } else if changes.size.is_some() {
@@ -634,7 +642,8 @@ impl Filesystem for Adapter {
         let append = flags.0 & libc::O_APPEND != 0
             && !is_mapped
             && (self.fs.refresher()).may_be_append(&file.inode, offset, request.pid());
-        let is_synchronous = flags.0 & libc::O_DSYNC != 0;
+        let syncs_all = !is_mapped && self.fs.coherence().syncs_writes();
+        let is_synchronous = syncs_all || flags.0 & libc::O_DSYNC != 0;
         if is_synchronous {
             file.note_synchronous_write();
         }
@@ -654,7 +663,7 @@ impl Filesystem for Adapter {
         // The kernel keeps the pages of other handles right after O_DIRECT, but not after this.
         let passes_pages = is_direct && flags.0 & libc::O_DIRECT == 0;
         // The kernel follows a synchronous write with FSYNC only if it went through the page cache.
-        let syncs = is_synchronous && is_direct;
+        let syncs = syncs_all || is_synchronous && is_direct;
         let written = if self.requests.abandoned.is_empty() && !passes_pages && !syncs {
             // A full buffer starts an upload.
             let _entered = self.fs.runtime().enter();
@@ -664,14 +673,14 @@ impl Filesystem for Adapter {
         };
         let is_cached = !is_mapped && !is_direct;
         // The kernel truncates only after a write that goes beyond its size.
-        let with_o_direct = (flags.0 & libc::O_DIRECT != 0 && !is_mapped)
+        let direct = ((is_direct || flags.0 & libc::O_DIRECT != 0) && !is_mapped)
             .then(|| (file.clone(), self.fs.refresher().may_extend(ino.0, end)));
         let mapped = is_mapped.then(|| file.clone());
         let answer = move |fs: &Fs, written: FsResult<u32>| {
             if let (Some(file), Err(error)) = (mapped, written) {
                 fs.losses().page_failed(&file, error);
             }
-            if let Some((file, may_extend)) = with_o_direct {
+            if let Some((file, may_extend)) = direct {
                 file.note_direct_write(written.is_err() && may_extend);
             }
             if written.is_ok() && is_cached {
@@ -773,7 +782,7 @@ impl Filesystem for Adapter {
         let asked = self.asked(request, Op::Fsync, format_args!("{ino}"));
         let kind = match self.fs.file(handle.0) {
             Ok(file) if file.syncs_writes.load(Ordering::Relaxed) => Kind::SyncOfWrite,
-            _ => Kind::Write,
+            _ => Kind::Sync,
         };
         let scope = Scope::of(kind).inode(ino).handle(handle);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
@@ -858,7 +867,7 @@ impl Filesystem for Adapter {
     ) {
         let ino = self.real(ino);
         let asked = self.asked(request, Op::FsyncDir, format_args!("{ino}"));
-        let scope = Scope::of(Kind::Write).inode(ino);
+        let scope = Scope::of(Kind::Sync).inode(ino);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             fs.sync_dir(ino.0).await
         });
@@ -866,7 +875,7 @@ impl Filesystem for Adapter {
 
     fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
         let asked = self.asked(request, Op::FsyncDir, format_args!("{ino}"));
-        let scope = Scope::of(Kind::Write);
+        let scope = Scope::of(Kind::Sync);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             fs.sync_fs().await
         });

@@ -95,7 +95,7 @@ impl Interrupts {
 /// Whether a caller that survives the signal can cope with EINTR.
 fn ends_on_ctrl_c(kind: Kind) -> bool {
     match kind {
-        Kind::Query | Kind::Write | Kind::LockWait | Kind::Change | Kind::Close => true,
-        Kind::PageRead | Kind::SyncOfWrite | Kind::Exchange | Kind::Release => false,
+        Kind::Query | Kind::Sync | Kind::LockWait | Kind::Change | Kind::Close => true,
+        Kind::PageRead | Kind::Write | Kind::SyncOfWrite | Kind::Exchange | Kind::Release => false,
     }
 }

@@ -11,8 +11,10 @@ pub(super) enum Kind {
     Query,
     /// Fills the page cache. An error would raise SIGBUS in a program that has mapped the file.
     PageRead,
-    /// A write, which is cancelled without effect, or a sync, which can be repeated.
+    /// A write, which is cancelled without effect. After EINTR, stdio would drop its buffer.
     Write,
+    /// A sync, which can be repeated.
+    Sync,
     /// The sync that completes an O_SYNC write. After EINTR the program would write the data twice.
     SyncOfWrite,
     /// A blocking lock, which is cancelled without effect.
@@ -107,8 +109,11 @@ impl Scope {
             return true;
         }
         // The next holder of a lock must see the changes that were made under it.
-        let is_ordered =
-            self.mutates() || matches!(self.kind, Kind::Write | Kind::SyncOfWrite | Kind::Close);
+        let is_ordered = self.mutates()
+            || matches!(
+                self.kind,
+                Kind::Write | Kind::Sync | Kind::SyncOfWrite | Kind::Close
+            );
         earlier.mutates()
             && (overlap(&self.inodes, &earlier.inodes)
                 || overlap(&self.names, &earlier.names)

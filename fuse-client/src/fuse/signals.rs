@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
+
 /// The most urgent signal that is pending for a thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pending {
     /// The process dies as soon as the system call returns.
     Fatal,
-    /// SIGINT, which the program handles.
+    /// SIGINT, which a program in the foreground of a terminal handles.
     CtrlC,
     /// Anything else, such as a handled SIGTERM, a timer, SIGCHLD, a stop or a debugger.
     Harmless,
@@ -42,9 +45,15 @@ pub(super) fn pending(thread: u32) -> Pending {
     }
     // The program's name, which is part of the file, need not be UTF-8.
     let status = std::fs::read(format!("/proc/{thread}/status")).ok();
-    status
-        .and_then(|status| classify(&String::from_utf8_lossy(&status)))
-        .unwrap_or(Pending::Unknown)
+    match status.and_then(|status| classify(&String::from_utf8_lossy(&status))) {
+        // PostgreSQL cancels a query with SIGINT, and panics if an fsync then fails.
+        Some(Pending::CtrlC) if !is_in_foreground(thread) => Pending::Harmless,
+        pending => pending.unwrap_or(Pending::Unknown),
+    }
+}
+
+fn is_in_foreground(thread: u32) -> bool {
+    Stat::from_file(format!("/proc/{thread}/stat")).is_ok_and(|it| it.tpgid == it.pgrp)
 }
 
 /// Whether two live threads belong to one process.

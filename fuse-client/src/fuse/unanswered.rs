@@ -1,7 +1,7 @@
 //! Records the requests that were read and not answered, on kernels that cannot resend them.
 //!
-//! A request that takes or ends a lock is recorded as the kernel has sent it, so that the next
-//! worker can repeat it. Of the others only the ID is recorded.
+//! A lookup, and a request that takes or ends a lock, is recorded as the kernel has sent it, so that
+//! the next worker can repeat it. Of the others only the ID is recorded.
 //!
 //! Source: include/uapi/linux/fuse.h.
 
@@ -12,6 +12,7 @@ use heliofs_vfs::handoff::{Slot, Slots};
 
 use super::arguments::caller;
 
+const LOOKUP: u32 = 1;
 const RELEASE: u32 = 18;
 const FLUSH: u32 = 25;
 const SETLK: u32 = 32;
@@ -74,6 +75,19 @@ impl Unanswered {
             body,
         );
         Some(slots.add(&[&id.to_ne_bytes()[..], &message].concat()))
+    }
+
+    /// After a failed lookup of a directory, the kernel detaches the mounts below it.
+    pub(super) fn lookup(&self, request: &Request, parent: INodeNo, name: &[u8]) -> Option<Slot> {
+        // What a slot has room for, with the final NUL.
+        let mut padded = [0; 72];
+        if name.len() >= padded.len() {
+            return self.any(request);
+        }
+        padded[..name.len()].copy_from_slice(name);
+        let words: [u64; 9] =
+            std::array::from_fn(|it| u64::from_ne_bytes(padded.as_chunks().0[it]));
+        self.repeatable(request, LOOKUP, parent, &words[..=name.len() / 8])
     }
 
     pub(super) fn flush(

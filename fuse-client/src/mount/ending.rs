@@ -74,6 +74,12 @@ impl Mounted {
         })
     }
 
+    /// See [`Shutdown::discard_rejected`].
+    #[doc(hidden)]
+    pub fn discard_rejected(&self) {
+        self.shutdown.discard_rejected();
+    }
+
     /// What is not stored when `within` is over is given up, if the mount has been unmounted by then.
     pub fn give_up_in(&self, within: Duration) {
         self.cancel_in(within, &self.orders.give_up);

@@ -156,9 +156,13 @@ impl Outbox {
         }
         let begun = Instant::now();
         let (session, retry) = (self.cx.session(), self.prepare_retry(&op, None));
-        let mut answer = session.mutate(caller, op).await;
+        let send = |op| session.mutate_while_awaited(caller, op, cancel::requested());
+        let mut answer = send(op).await;
         if let Some(op) = self.free_for_retry(retry, &answer).await {
-            answer = session.mutate(caller, op).await;
+            answer = send(op).await;
+        }
+        if let Err(ClientError::Unavailable { .. }) = &answer {
+            cancel::check()?;
         }
         if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
             && let Some(inode) = own_content.and_then(|ino| self.cx.coherence.inodes.get(ino))

@@ -9,6 +9,7 @@ use heliofs_proto::task::SpawnBoxed;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use crate::file::inode::Inode;
 use crate::fs::Fs;
 use crate::recovery::ledger::Flag;
 use crate::recovery::unstored::describe;
@@ -24,7 +25,7 @@ pub struct Shutdown {
     fs: Arc<Fs>,
     /// Inodes whose data may have been lost while everything was stored.
     lost: Arc<Mutex<Vec<u64>>>,
-    /// Inodes of which the kernel may have kept changed pages.
+    /// Inodes whose changed pages the kernel may have kept, or that were given up.
     uncollected: Arc<Mutex<Vec<u64>>>,
 }
 
@@ -60,6 +61,20 @@ impl Shutdown {
             let files = self.fs.kernel.mapped_files();
             self.uncollected.lock().extend(files);
         }
+    }
+
+    /// Gives up the data of closed files that does not fit. [`Shutdown::finish`] names those for
+    /// which no call may have failed.
+    #[doc(hidden)]
+    pub fn discard_rejected(&self) {
+        let dirty = self.fs.data.all_dirty();
+        let is_untold = |inode: &&Arc<Inode>| {
+            let state = inode.state();
+            state.is_abandoned() && !state.is_given_up()
+        };
+        let untold = dirty.iter().filter(is_untold).map(|it| it.ino);
+        self.uncollected.lock().extend(untold);
+        self.fs.data.discard_abandoned();
     }
 
     /// Makes every later change fail with EROFS, so that nothing is acknowledged after the last flush.

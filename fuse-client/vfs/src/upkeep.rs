@@ -24,11 +24,13 @@ mod revalidate;
 mod segments;
 mod space;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::ids::SessionId;
 use heliofs_proto::task::SpawnBoxed;
 use meta_client::{Event, Session};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -136,6 +138,7 @@ impl Upkeep {
 
     /// Follows the session; begins a new one when it is gone.
     async fn run_events(self: Arc<Self>) {
+        let mut former = HashSet::new();
         loop {
             let session = self.cx.session();
             // Without a lease, the first operations of a burst could not be deferred.
@@ -180,7 +183,7 @@ impl Upkeep {
             self.cx.coherence.discard_all();
             let mut last = session;
             loop {
-                let Some(renewed) = self.renew(&last).await else {
+                let Some(renewed) = self.renew(&last, &mut former).await else {
                     return;
                 };
                 match self.adopt(&renewed).await {
@@ -194,9 +197,16 @@ impl Upkeep {
         }
     }
 
-    async fn renew(&self, session: &Session) -> Option<Session> {
+    /// `former` has the IDs of the earlier sessions. A rollback makes the volume give them out again,
+    /// but this client tells its sessions apart by them.
+    async fn renew(&self, session: &Session, former: &mut HashSet<SessionId>) -> Option<Session> {
+        former.insert(session.id());
         loop {
             match self.unless_stopped(session.renew()).await? {
+                Ok(session) if former.contains(&session.id()) => {
+                    session.detach().await;
+                    continue;
+                }
                 Ok(session) => return Some(session),
                 Err(error) => tracing::warn!(%error, "cannot start a new session yet"),
             }

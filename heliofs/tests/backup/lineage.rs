@@ -156,6 +156,77 @@ fn an_unreachable_backup_stops_no_write_and_the_two_histories_are_never_joined()
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_file_that_a_restored_image_lacks_is_not_taken_for_a_new_one() {
+    let mut cluster = one_node();
+    cluster.format_file(VOLUME, &[]);
+    let mount = cluster.mount(VOLUME);
+    let mut log = forget(&mut cluster, |_| {
+        let mut log = fs::File::create(mount.join("log")).unwrap();
+        log.write_all(b"one").unwrap();
+        log.sync_all().unwrap();
+        log
+    });
+    cluster.start_node(0);
+    wait_for("the mount's new session", WITHIN, || {
+        mount
+            .process
+            .log()
+            .contains("resumed with a new session")
+            .then_some(())
+    });
+    write(&cluster, "other");
+    let written = log.write_all(b"two").and_then(|()| log.sync_all());
+    assert!(written.is_err());
+    assert_has(cluster.mount(VOLUME), &["other"]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_does_not_join_another_volume_of_its_name() {
+    let cluster = one_node();
+    cluster.format_file(VOLUME, &[]);
+    let mount = cluster.mount(VOLUME);
+    on(&cluster, "destroy", &["--force", "--yes"]).success();
+    cluster.format_file(VOLUME, &[]);
+    wait_for("the mount's verdict", WITHIN, || {
+        let log = mount.process.log();
+        assert!(!log.contains("resumed with a new session"), "{log}");
+        log.contains("another volume of this name").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_deferring_mount_stores_what_is_written_after_a_rollback() {
+    let cluster = backed_up();
+    let mount = cluster.mount_deferred(VOLUME);
+    let fill = |directory: &str| {
+        wait_for("a write", WITHIN, || {
+            fs::create_dir(mount.join(directory)).ok()
+        });
+        for number in 0..50 {
+            fs::write(mount.join(format!("{directory}/{number}")), "content").unwrap();
+        }
+        let directory = fs::File::open(mount.join(directory)).unwrap();
+        directory.sync_all().unwrap();
+    };
+    fill("old");
+    for directory in ["first", "second"] {
+        let root = mount.path.to_str().unwrap();
+        cluster
+            .run(&["snapshot", "create", root, "--name", "later"])
+            .success();
+        let done = backup(&cluster, "recover", &["--in-place", "--at", "a"]).success();
+        assert!(done.err.contains("snapshot `later`"), "{done:?}");
+        fill(directory);
+        let other = cluster.mount(VOLUME);
+        assert_eq!(fs::read_dir(other.join(directory)).unwrap().count(), 50);
+        other.unmount();
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_mounted_volume_is_rolled_back_and_forward_again_in_its_own_cluster() {
     let cluster = backed_up();
     let mount = cluster.mount_deferred(VOLUME);

@@ -214,6 +214,23 @@ fn a_background_mount_is_there_when_the_command_returns_and_gone_after_umount() 
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_remount_keeps_only_the_flags_that_the_token_requires() {
+    use nix::sys::statvfs::{FsFlags, statvfs};
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let token = support::token::token(&cluster, "guarded", &["vol", "--nosuid"]);
+    let mount = support::Mount::with_token(&cluster, "vol", &token, &["--noexec"]);
+    let helper = cluster.directory.join("mount.fuse.heliofs");
+    std::os::unix::fs::symlink(HELIOFS, &helper).unwrap();
+    let mut command = Command::new(&helper);
+    command.arg("heliofs:vol").arg(&mount.path);
+    run(command.args(["-o", "remount,rw"])).success();
+    let flags = statvfs(&mount.path).unwrap().flags();
+    assert!(flags.contains(FsFlags::ST_NOSUID) && !flags.contains(FsFlags::ST_NOEXEC));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_read_only_mount_refuses_changes() {
     let cluster = Cluster::start();
     cluster.format_file("readonly", &[]);

@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// `c` calls libc directly, because Python hides EINTR by retrying.
 const PRELUDE: &str = "
-import ctypes, errno, fcntl, mmap, os, signal, sys, time
+import ctypes, errno, fcntl, mmap, os, signal, sys, termios, time
 libc = ctypes.CDLL(None, use_errno=True)
 def c(name, *args): return ctypes.get_errno() if getattr(libc, name)(*args) < 0 else 0
 def handle(number): signal.signal(number, lambda *_: None)
@@ -24,6 +24,12 @@ def dirty(name):
     os.write(f, b'x' * 100000)
     return f
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# Only in the foreground of a terminal is SIGINT taken for Ctrl-C.
+if os.getpgrp() == os.getpid():
+    os.setpgid(0, os.getpgid(os.getppid()))
+os.setsid()
+terminal = os.openpty()[1]
+fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
 os.chdir(sys.argv[1])
 ";
 
@@ -224,19 +230,20 @@ fn a_killed_close_stores_the_data_and_then_releases_the_locks() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn an_interrupted_write_can_be_repeated_without_writing_twice() {
+fn ctrl_c_does_not_fail_the_write_of_a_program_that_handles_it() {
     let (cluster, mount) = start(&["--buffer-size", "4M"]);
     let outage = outage(&cluster);
+    let sync = "assert c('fsync', f) == errno.EINTR; print('interrupted')";
+    let mut later = Program::prepare(&mount, "handle(signal.SIGINT); f = dirty('other')", sync);
     let setup = "handle(signal.SIGINT); f = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)";
     let append = "
 for n in range(100):
-    while error := c('write', f, bytes([n]) * 65536, 65536):
-        assert error == errno.EINTR
-        print('interrupted')
+    assert c('write', f, bytes([n]) * 65536, 65536) == 0
 os.fsync(f)";
-    let mut program = Program::blocked(&mount, setup, append);
-    program.interrupt();
-    program.block();
+    let program = Program::blocked(&mount, setup, append);
+    program.process.signal(Signal::SIGINT);
+    later.block();
+    later.interrupt();
     outage.end();
     program.succeeds();
     let expected: Vec<u8> = (0..100).flat_map(|n| [n; 65536]).collect();
@@ -245,7 +252,7 @@ os.fsync(f)";
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn later_calls_do_not_overtake_an_interrupted_rename() {
+fn an_interrupted_rename_that_waits_for_another_host_has_no_effect() {
     let (cluster, mount) = start(&[]);
     fs::create_dir(mount.join("elsewhere")).unwrap();
     let other = Mount::deferred(&cluster, "signals", &["--io-timeout", "300s"]);
@@ -258,17 +265,15 @@ fn later_calls_do_not_overtake_an_interrupted_rename() {
 assert c('rename', b'part', b'file') == errno.EINTR
 print('interrupted')
 os.mkdir('elsewhere/done')
-assert open('file').read(1) == 'p'";
+assert open('file').read(1) == 'x'";
     let mut program = Program::blocked(&mount, "handle(signal.SIGINT)", calls);
     program.interrupt();
     program.block();
-    let next = Program::blocked(&mount, "", "with open('part', 'w') as f: f.write('next')");
     outage.end();
     program.succeeds();
-    next.succeeds();
     writer.succeeds();
-    assert_eq!(fs::read(mount.join("file")).unwrap(), [b'p'; 100_000]);
-    assert_eq!(fs::read(mount.join("part")).unwrap(), b"next");
+    assert_eq!(fs::read(mount.join("file")).unwrap(), [b'x'; 100_000]);
+    assert_eq!(fs::read(mount.join("part")).unwrap(), [b'p'; 100_000]);
 }
 
 #[test]
@@ -317,6 +322,28 @@ f = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_SYNC)";
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_daemon_that_handles_sigint_gets_no_eintr() {
+    let (cluster, mount) = start(&[]);
+    let outage = outage(&cluster);
+    let dirty = |name| format!("handle(signal.SIGINT); f = dirty('{name}')");
+    let detach = "handle(signal.SIGHUP); fcntl.ioctl(terminal, termios.TIOCNOTTY)";
+    let sync = "assert c('fsync', f) == 0";
+    let mut daemon = Program::prepare(&mount, &format!("{detach}; {}", dirty("log")), sync);
+    let mut later = Program::prepare(
+        &mount,
+        &dirty("other"),
+        "c('fsync', f); print('interrupted')",
+    );
+    daemon.block();
+    daemon.process.signal(Signal::SIGINT);
+    later.block();
+    later.interrupt();
+    outage.end();
+    daemon.succeeds();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn an_exchange_that_a_retry_would_undo_ignores_a_handled_signal() {
     let (cluster, mount) = start(&[]);
     fs::write(mount.join("old"), "old").unwrap();
@@ -334,7 +361,7 @@ fn an_exchange_that_a_retry_would_undo_ignores_a_handled_signal() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn cached_pages_are_dropped_when_an_abandoned_change_completes() {
+fn an_interrupted_change_that_waits_for_an_upload_has_no_effect() {
     let (cluster, mount) = start(&[]);
     let outage = outage(&cluster);
     let setup =
@@ -343,7 +370,9 @@ fn cached_pages_are_dropped_when_an_abandoned_change_completes() {
 assert pages[0] != 0
 assert c('fallocate', f, 3, ctypes.c_long(0), ctypes.c_long(4096)) == errno.EINTR
 print('interrupted')
-while pages[0] != 0: time.sleep(.01)";
+os.fsync(f)
+os.fchmod(f, 0o600)
+assert pages[0] != 0 and os.pread(f, 1, 0) == b'x'";
     let program = Program::blocked(&mount, setup, punch);
     program.interrupt();
     outage.end();

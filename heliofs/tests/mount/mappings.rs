@@ -412,6 +412,9 @@ with contextlib.suppress(OSError):
 os.chdir('/')
 said = heliofs('umount', here, '--timeout', '3s')
 assert said.returncode == 1 and 'team/out' in said.stderr, said
+# As the CSI driver ends a mount.
+said = heliofs('umount', here, '--flush', '--force')
+assert said.returncode == 1 and 'team/out' in said.stderr and not os.path.ismount(here), said
 ",
     );
 }

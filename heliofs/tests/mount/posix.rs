@@ -863,6 +863,8 @@ fn a_sandbox_that_may_only_read_truncates_nothing() {
 import struct
 open('file', 'w').write('kept')
 assert libc.prctl(38, 1, 0, 0, 0) == 0  # PR_SET_NO_NEW_PRIVS
+for _ in range(2):
+    os.close(os.open('stamp', os.O_CREAT | os.O_TRUNC))
 # A Landlock ruleset that allows neither WRITE_FILE nor TRUNCATE. Without Landlock, the flag suffices.
 libc.syscall(446, libc.syscall(444, struct.pack('Q', 1 << 1 | 1 << 14), ctypes.c_size_t(8), 0), 0)
 try:
@@ -870,6 +872,25 @@ try:
     sys.exit('the open has succeeded')
 except PermissionError:
     assert open(f'{there}/file').read() == 'kept'
+",
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn setting_the_flags_of_a_file_that_another_host_has_changed_returns() {
+    super::mappings::on_two_hosts(
+        "
+import errno, signal
+file = open('file', 'w+b')
+with open(f'{there}/file', 'ab') as theirs:
+    theirs.write(b'more')
+signal.alarm(60)
+try:
+    fcntl.ioctl(file, 0x40086602, bytes(8))  # FS_IOC_SETFLAGS
+    sys.exit('the call has succeeded')
+except OSError as error:
+    assert error.errno in (errno.ENOTTY, errno.EOPNOTSUPP), error
 ",
     );
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use nix::errno::Errno;
 
 use super::vanishing::{PATIENCE, without_expiry};
-use crate::support::{Cluster, Mount, Outage, free_ports, metric, noise, wait_for};
+use crate::support::{Cluster, Lan, Mount, Outage, free_ports, metric, noise, wait_for};
 
 /// No flush happens by itself, and one that nobody waits for comes too late.
 const SLOW: &[&str] = &["-o", "flush-age=60s,upload-limit=1M"];
@@ -499,6 +499,18 @@ fn a_failed_background_flush_fails_nobody() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn with_the_option_sync_every_write_survives_the_mount() {
+    let cluster = without_expiry(1);
+    let mut mount = Mount::of(&cluster, "vol", &["-o", "flush-age=60s,sync"]);
+    let mut log = File::create(mount.join("log")).unwrap();
+    log.write_all(b"record").unwrap();
+    mount.process.kill();
+    let reader = cluster.mount("vol");
+    assert_eq!(fs::metadata(reader.join("log")).unwrap().size(), 6);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn synchronous_writes_survive_the_mount_however_the_file_was_opened() {
     let cluster = without_expiry(1);
     let mut mount = Mount::of(&cluster, "vol", SLOW);
@@ -727,6 +739,37 @@ assert read(f'{there}/out') == b''
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_failed_asynchronous_append_does_not_truncate_what_another_host_has_added() {
+    let cluster = without_expiry(1);
+    let (setup, submit, wait) = (
+        libc::SYS_io_setup,
+        libc::SYS_io_submit,
+        libc::SYS_io_getevents,
+    );
+    let script = format!(
+        "
+import struct
+theirs = os.open(f'{{there}}/log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+ours = os.open('log', os.O_WRONLY | os.O_APPEND)
+os.write(theirs, b'x' * SIZE)
+os.close(theirs)
+context, one, event = ctypes.c_long(), ctypes.c_long(1), ctypes.create_string_buffer(32)
+assert libc.syscall({setup}, one, ctypes.byref(context)) == 0
+# IOCB_CMD_PWRITE from an address that is not mapped.
+request = ctypes.c_char_p(struct.pack('QIiHhIQQqQII', 0, 0, 0, 1, 0, ours, 4096, 4096, 0, 0, 0, 0))
+assert libc.syscall({submit}, context, one, ctypes.byref(request)) == 1
+assert libc.syscall({wait}, context, one, one, event, None) == 1
+assert struct.unpack_from('q', event, 16)[0] == -errno.EFAULT
+assert read(f'{{there}}/log') == b'x' * SIZE
+os.ftruncate(ours, 0)
+assert read(f'{{there}}/log') == b''
+"
+    );
+    run(&script, &cluster.mount("vol"), &cluster.mount("vol"));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn the_next_holder_of_a_lock_file_sees_the_size_of_another_file() {
     let cluster = without_expiry(1);
     let script = "
@@ -813,4 +856,63 @@ input()
     job.wait().unwrap();
     let log = mount.process.log_tail();
     assert!(!status.success() && log.contains("weights"), "{log}");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn killed_programs_of_a_partitioned_host_do_not_change_the_files_of_their_successors() {
+    const JOB: &str = "
+import os, sys
+name = sys.argv[1]
+fd = os.open(name, os.O_RDWR)
+print(flush=True), input()
+if name == 'closed':
+    os.write(fd, b'OLD'), os.close(fd)
+else:
+    os.ftruncate(fd, 0)
+";
+    let lan = Lan::new(3);
+    let cluster = Cluster::in_lan(&lan, &["--session-timeout", "1h"]);
+    cluster.format_file("vol", &[]);
+    let host = cluster.follower();
+    let far = lan.host(host).runs(|| cluster.mount("vol"));
+    let (near, names) = (cluster.mount("vol"), ["closed", "truncated"]);
+    let mut jobs = names.map(|name| {
+        fs::write(far.join(name), "first").unwrap();
+        let mut job = Command::new("python3");
+        job.args(["-c", JOB, name]).current_dir(&far.path);
+        let mut job = job
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        job.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        job
+    });
+    lan.isolate(host);
+    for job in &mut jobs {
+        job.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
+    }
+    for (job, call) in jobs.iter_mut().zip([libc::SYS_close, libc::SYS_ftruncate]) {
+        wait_for("the job's call", PATIENCE, || {
+            let now = fs::read_to_string(format!("/proc/{}/syscall", job.id())).unwrap();
+            now.starts_with(&format!("{call} ")).then_some(())
+        });
+    }
+    wait_for("the partition", PATIENCE, || {
+        far.process.log().contains("lease expired").then_some(())
+    });
+    for (mut job, name) in jobs.into_iter().zip(names) {
+        job.kill().unwrap();
+        job.wait().unwrap();
+        fs::write(near.join(name), "newer").unwrap();
+    }
+    lan.heal();
+    // It is committed after all that the mount had to send before.
+    wait_for("the mount's return", PATIENCE, || {
+        fs::create_dir(far.join("back")).ok()
+    });
+    for name in names {
+        assert_eq!(fs::read(near.join(name)).unwrap(), b"newer", "{name}");
+    }
 }

@@ -190,6 +190,7 @@ pub struct Coherence {
     pub(crate) log: OnceLock<RecoveryLog>,
     /// The directory that is mounted, if it is not the volume's root.
     root: OnceLock<u64>,
+    syncs_writes: AtomicBool,
     /// False for a file system that is used without a mount.
     has_kernel: AtomicBool,
     /// See [`Self::simulate_mount`].
@@ -242,6 +243,7 @@ impl Coherence {
             dentries: Arc::default(),
             log: OnceLock::new(),
             root: OnceLock::new(),
+            syncs_writes: AtomicBool::new(false),
             has_kernel: AtomicBool::new(false),
             is_simulated: AtomicBool::new(false),
             unnamed: Mutex::new(LruCache::new(UNNAMED_MAX)),
@@ -282,6 +284,18 @@ impl Coherence {
     #[doc(hidden)]
     pub fn set_root(&self, ino: u64) {
         self.root.get_or_init(|| ino);
+    }
+
+    /// Makes the mount treat every write as if it had O_SYNC.
+    #[doc(hidden)]
+    pub fn set_syncs_writes(&self, syncs: bool) {
+        self.syncs_writes.store(syncs, Ordering::Relaxed);
+    }
+
+    /// See [`Self::set_syncs_writes`].
+    #[doc(hidden)]
+    pub fn syncs_writes(&self) -> bool {
+        self.syncs_writes.load(Ordering::Relaxed)
     }
 
     /// The directory that is mounted.

@@ -1,4 +1,4 @@
-//! Recognizes the truncation that the kernel sends after a failed O_DIRECT write.
+//! Recognizes the truncation that the kernel sends after a failed direct write.
 //!
 //! If that write would have extended the file, the kernel cuts the file back to the size that it has
 //! cached, and with it whatever other hosts have added. The request is the same as for `ftruncate`.
@@ -19,7 +19,7 @@ const WRITES: [libc::c_long; 9] = [
     libc::SYS_copy_file_range,
 ];
 
-/// How a handle has used O_DIRECT.
+/// How a handle has written past the page cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum DirectWrites {
     #[default]
@@ -30,8 +30,9 @@ pub(crate) enum DirectWrites {
 }
 
 impl DirectWrites {
-    /// Whether no program has asked for the truncation that `thread` waits for.
-    pub(crate) fn explains_truncation(self, thread: u32) -> bool {
+    /// Whether no program has asked for the truncation that `thread` waits for. `is_cut` says that
+    /// its size is below any that the kernel may have.
+    pub(crate) fn explains_truncation(self, thread: u32, is_cut: bool) -> bool {
         if self == Self::Never {
             return false;
         }
@@ -39,7 +40,7 @@ impl DirectWrites {
         match current_call(thread) {
             Some(libc::SYS_ftruncate) => false,
             Some(call) if WRITES.contains(&call) => true,
-            _ => self == Self::Failed,
+            _ => self == Self::Failed && !is_cut,
         }
     }
 }

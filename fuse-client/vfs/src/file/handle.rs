@@ -135,7 +135,7 @@ impl FileHandle {
         }
     }
 
-    /// Comes before the reply to a write with O_DIRECT.
+    /// Comes before the reply to a write that bypasses the page cache.
     #[doc(hidden)]
     pub fn note_direct_write(&self, has_failed: bool) {
         *self.direct_writes.lock() = if has_failed {
@@ -147,12 +147,12 @@ impl FileHandle {
 
     /// Whether the truncation that `thread` waits for only cleans up after such a write.
     #[doc(hidden)]
-    pub fn is_cleanup(&self, thread: u32) -> bool {
+    pub fn is_cleanup(&self, thread: u32, is_cut: bool) -> bool {
         let writes = *self.direct_writes.lock();
         if writes == DirectWrites::Failed {
             self.note_direct_write(false);
         }
-        writes.explains_truncation(thread)
+        writes.explains_truncation(thread, is_cut)
     }
 
     /// Sets [`Self::syncs_writes`].

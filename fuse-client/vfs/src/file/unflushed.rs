@@ -28,6 +28,7 @@ mod recovery;
 mod released;
 mod staged;
 
+use std::sync::Weak;
 use std::time::Instant;
 
 use heliofs_proto::v1;
@@ -41,6 +42,7 @@ use crate::file::base::Base;
 use crate::file::buffer::batches::Batches;
 use crate::file::buffer::fence::Progress;
 use crate::file::buffer::pieces::Pieces;
+use crate::file::buffer::shared::commits::CommitEntry;
 use crate::file::buffer::shared::facts::Stamp;
 use crate::file::buffer::tail::End;
 
@@ -62,6 +64,7 @@ pub(crate) struct Unflushed {
     updater: Option<u32>,
     /// The delegation, the lock or the session has ended, so others may have written since.
     is_late: bool,
+    last_commit: Weak<CommitEntry>,
     /// No writer has left since the first write, and no write has come from a mapping.
     is_in_progress: bool,
     /// Counts those events, so that a flush can tell whether it has covered all of them.
@@ -303,6 +306,9 @@ impl Unflushed {
     pub(crate) fn writer_gave_up(&mut self) {
         self.writer_leaves();
         if !self.pieces.tail.is_floating() {
+            if let Some(commit) = self.last_commit.upgrade().filter(|_| !self.is_late) {
+                commit.outdate();
+            }
             self.let_others_in();
         }
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use heliofs_proto::ids::Ino;
+use heliofs_proto::ids::{Ino, Position};
 
 use crate::errno::{Errno, FsResult};
 use crate::file::handle::FileHandle;
-use crate::fs::Fs;
+use crate::fs::{Fs, Looked};
 use crate::kernel::file::{OpenHow, Opened};
 use crate::types::{Caller, Entry};
 
@@ -95,6 +95,39 @@ impl KernelSide<'_> {
             generations.removed(ino, &coherence.log());
         }
         Ok(())
+    }
+
+    /// Runs a lookup of a name under which the kernel may have a directory.
+    pub async fn looking_up(
+        self,
+        name: (u64, &[u8]),
+        lookup: impl Future<Output = FsResult<Looked>>,
+    ) -> FsResult<Looked> {
+        let dentries = &self.0.coherence().dentries;
+        let Some(known) = dentries.lock().directory_at(name) else {
+            return lookup.await;
+        };
+        let generation = self.0.cx.generation();
+        let looked = lookup.await;
+        let mut dentries = dentries.lock();
+        if dentries.directory_at(name) != Some(known) {
+            return looked;
+        }
+        match (looked, dentries.attr(known)) {
+            // It is no longer what `removing` removes.
+            (Ok(Looked::Absent), _) => {
+                dentries.remove(name);
+                Ok(Looked::Absent)
+            }
+            // After an error, older kernels detach all mounts below the directory. They do not cache
+            // this entry, so the request for its attributes reports the error instead.
+            (Err(Errno::IO), Some(attr)) => Ok(Looked::Found(Entry {
+                attr,
+                at: Position::START,
+                generation,
+            })),
+            (looked, _) => looked,
+        }
     }
 
     /// Records that the kernel has removed `name` from `parent`.

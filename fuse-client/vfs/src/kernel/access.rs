@@ -14,7 +14,8 @@ use crate::cache::coherence::view::{Access, access};
 use crate::errno::{Errno, FsResult};
 use crate::names::xattr::ACL_ACCESS;
 use crate::process::{
-    groups_of, has_asynchronous_io, maps_user, may_be_sandboxed, overrides_permissions,
+    current_call, groups_of, has_asynchronous_io, maps_user, may_be_sandboxed,
+    overrides_permissions,
 };
 use crate::types::Caller;
 
@@ -33,8 +34,11 @@ impl Kernel {
         caller: Caller,
     ) -> FsResult<Caching> {
         // The kernel asks Landlock about the truncation only after this reply, and it has checked no
-        // right to write either. POSIX leaves these flags undefined.
-        if how.truncate && flags & libc::O_ACCMODE == libc::O_RDONLY && may_be_sandboxed(caller.pid)
+        // right to write either. Programs use these flags for stamp files, which have nothing to lose.
+        if how.truncate
+            && flags & libc::O_ACCMODE == libc::O_RDONLY
+            && may_be_sandboxed(caller.pid)
+            && (Box::pin(self.names.get_attr(ino)).await).is_ok_and(|it| it.attr.size > 0)
         {
             return Err(Errno::ACCESS);
         }
@@ -56,6 +60,10 @@ impl Kernel {
         }
         let may_read_direct = can_map_direct && self.may_read_direct(ino, flags, caller).await;
         let caching = self.refresher.opened(ino, opened, flags, may_read_direct);
+        // The kernel opens the file itself for FS_IOC_SETFLAGS, under the lock that a refresh needs.
+        if flags == 0 && current_call(caller.pid) == Some(libc::SYS_ioctl) {
+            return Ok(caching);
+        }
         let mut result = self.refresher.revalidate(ino).await;
         if result.is_ok() && caller.uid != 0 && !how.truncate {
             result = recheck().await;

@@ -117,7 +117,8 @@ impl Kernel {
                 // `write` finds out whether only idle reservations were in the way.
                 return if cleared { Err(error) } else { Ok(None) };
             }
-            if state.privileges != Privileges::None && !cleared {
+            // As on a local disk, a mapped page clears no privilege, so it never needs the cluster.
+            if state.privileges != Privileges::None && how.uid.is_some() && !cleared {
                 return Ok(None);
             }
             if !budget.has_room(data.len() as u64) {
@@ -218,11 +219,11 @@ impl Kernel {
         let mut hope = (Instant::now(), progress());
         loop {
             let privileges = inode.state().privileges;
-            if privileges == Privileges::Unknown {
+            if how.uid.is_some() && privileges == Privileges::Unknown {
                 let attr = self.names.get_attr(inode.ino).await?;
                 inode.state().saw(&attr.attr, attr.at, true);
             }
-            if inode.state().privileges == Privileges::Some {
+            if how.uid.is_some() && inode.state().privileges == Privileges::Some {
                 self.names
                     .drop_privileges(inode, how.kill_suidgid, caller)
                     .await?;

@@ -223,6 +223,13 @@ impl HandOff<'_> {
             state.unlinked = saved.is_unlinked;
             state.changed_at = saved.changed_at.map(Position::from).unwrap_or_default();
         }
+        if snapshot.needs_recovery {
+            // The log does not have the positions of the commits, which a rollback may drop.
+            let seen = fs.session().seen();
+            for file in fs.kernel.files.all().iter().filter(|it| it.is_writable) {
+                file.inode.state().changed_at = seen;
+            }
+        }
         fs.data.dropped.lock().extend(&snapshot.dropped);
         for attr in &snapshot.nameless {
             coherence.nameless.remember(*attr);

@@ -77,7 +77,8 @@ impl<'a> Losses<'a> {
         if let Ok(file) = self.fs.kernel.files.get(handle) {
             *file.used_by.lock() = UsedBy::opener(caller.pid);
             *file.writers.lock() = Writers::none();
-            if flags & libc::O_DIRECT != 0 {
+            // An append bypasses the page cache if another host uses the file.
+            if flags & (libc::O_DIRECT | libc::O_APPEND) != 0 {
                 file.note_direct_write(false);
             }
             file.opener.get_or_init(|| Opener { uid, updates });

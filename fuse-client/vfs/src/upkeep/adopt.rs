@@ -69,8 +69,13 @@ impl Upkeep {
                     let loss = Loss::new(Cause::Removed, Errno::STALE, &[Flag::Use]);
                     inodes.record_loss(inode.ino, &mut state, loss);
                 } else if !session.has(state.changed_at) {
-                    let flags = [Flag::UseUntilReopened, Flag::List];
-                    let loss = Loss::new(Cause::ForcedPromotion, Errno::STALE, &flags);
+                    // A reader, such as `tail -f`, must not keep the file from being opened again.
+                    let flags: &[Flag] = if written.contains(&inode.ino) || !state.data.is_empty() {
+                        &[Flag::UseUntilReopened, Flag::List]
+                    } else {
+                        &[Flag::List]
+                    };
+                    let loss = Loss::new(Cause::ForcedPromotion, Errno::STALE, flags);
                     inodes.record_loss(inode.ino, &mut state, loss);
                     let committed_only = FileState::default();
                     self.data

@@ -16,7 +16,7 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::inline::COMMAND_BYTES_MAX;
 use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
 use heliofs_proto::v1;
-use meta_client::ClientError;
+use meta_client::{ClientError, CommandRecorder};
 
 use super::at_end::Attempts;
 use super::conflict::Refused;
@@ -454,8 +454,9 @@ impl Data {
         }
         let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
         let generation = self.cx.generation();
-        let mut is_reduced = false;
-        let build = |entry: &_| {
+        let (mut is_reduced, mut sent) = (false, None);
+        let build = |entry: &Arc<CommitEntry>| {
+            sent = Some(entry.clone());
             let parts = group.files.iter_mut();
             let mut files: Vec<_> = parts.map(|file| self.file_commit(file, entry)).collect();
             if let ([part], [file]) = (&mut group.files[..], &mut files[..])
@@ -487,9 +488,10 @@ impl Data {
         }
         if let Ok((reply, _)) = &committed
             && reply.files.is_empty()
-            && group.files.len() > 1
+            && (group.files.len() > 1 || sent.is_some_and(|it| it.is_outdated()))
         {
-            // Refused as a whole, say for lack of room or quota: one by one, what can be committed is.
+            // Refused as a whole, say for lack of room or quota, or not sent again: one by one, what
+            // can be committed is.
             let parts = group.files.into_iter();
             return parts.map(|part| part.alone(&group.segments)).collect();
         }

@@ -369,6 +369,7 @@ async fn serve_alone(
     let regions = locate(options, targets, &mut note, &mut stop).await?;
     let (mounted, counts) = options.serving.mount(regions, &note).await?;
     note.device = mounted.device().map(str::to_owned);
+    note.require_flags_of(&mounted.fs().session());
     let _noted = note.leave()?;
     let mut control = Control::listen(&note, counts);
     control.reject_upgrades(options.without_keeper().unwrap_or_default());

@@ -184,15 +184,16 @@ fn is_still_mounted(note: &MountNote) -> bool {
 /// Has the mount store everything. False: it is of an earlier build, and can only be told to do so when it ends.
 fn store(note: &MountNote, options: &Options, json: bool) -> Outcome<bool> {
     let shown = note.mount_point.display();
-    let ask = |within: Duration| {
+    let ask = |within: Duration, discards_rejected: bool| {
         let question = Question::Store {
             within_ms: within.as_millis() as u64,
             in_bucket: options.flush,
+            discards_rejected,
         };
         control::ask(note, question)
     };
     let soon = options.timeout.min(SOON);
-    let answer = ask(soon).and_then(|answer| {
+    let answer = ask(soon, false).and_then(|answer| {
         if answer.missing.is_empty() || soon == options.timeout {
             return Ok(answer);
         }
@@ -202,7 +203,8 @@ fn store(note: &MountNote, options: &Options, json: bool) -> Outcome<bool> {
                 not_stored(&answer.missing)
             ));
         }
-        ask(options.timeout - soon)
+        // No wait would make room for mapped pages that a quota has rejected.
+        ask(options.timeout - soon, options.force)
     });
     match answer {
         Ok(answer) if answer.missing.is_empty() => Ok(true),

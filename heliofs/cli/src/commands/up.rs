@@ -171,6 +171,7 @@ async fn serve(
         let volume = VOLUME.to_owned();
         let (mounted, counts) = serving.mount(vec![Region { cluster, volume }], &note).await?;
         note.device = mounted.device().map(str::to_owned);
+        note.require_flags_of(&mounted.fs().session());
         let _noted = note.leave()?;
         let control = Control::listen(&note, counts);
         if json {

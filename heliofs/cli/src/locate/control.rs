@@ -50,7 +50,13 @@ const WARMED_WITHIN: Duration = Duration::from_secs(3600);
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     /// Store everything that was written so far, and try for so long. `in_bucket`: what is staged on disk does not count.
-    Store { within_ms: u64, in_bucket: bool },
+    /// `discards_rejected`: first give up the data of closed files that does not fit.
+    Store {
+        within_ms: u64,
+        in_bucket: bool,
+        #[serde(default)]
+        discards_rejected: bool,
+    },
     /// Once it is unmounted, the mount gives up what it can't store in this time.
     GiveUp { within_ms: u64 },
     /// What has the mount counted?
@@ -146,6 +152,7 @@ impl Question {
     pub(crate) const MISSING: Self = Self::Store {
         within_ms: 0,
         in_bucket: false,
+        discards_rejected: false,
     };
 }
 
@@ -320,7 +327,11 @@ async fn answer(
         Question::Store {
             within_ms,
             in_bucket,
+            discards_rejected,
         } => {
+            if discards_rejected {
+                mounted.discard_rejected();
+            }
             let within = Duration::from_millis(within_ms);
             mounted.store(within, in_bucket).await
         }

@@ -4,6 +4,7 @@
 pub(crate) mod local;
 mod process;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use heliofs_proto::ids::Ino;
 use meta_client::url::{MetaUrl, parse_list, show_list};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use serde::{Deserialize, Serialize};
 
 use self::local::{Links, Local};
@@ -51,6 +53,9 @@ pub(crate) struct MountNote {
     /// When `pid` started, in clock ticks since boot. Earlier releases do not record it.
     #[serde(default)]
     pub(crate) started: Option<u64>,
+    /// The options that its access token requires, such as `nosuid`. Earlier releases do not record them.
+    #[serde(default)]
+    pub(crate) required_flags: Option<Vec<String>>,
     /// The file that the note was read from. `None` is the note of this process.
     #[serde(skip)]
     pub(crate) found_at: Option<PathBuf>,
@@ -68,29 +73,75 @@ pub(crate) const NO_DEVICE: &str = "0:0";
 
 const EXTENSIONS: [&str; 2] = ["json", OF_SUBDIR];
 
+fn flag_names(is_set: [bool; 3]) -> Vec<String> {
+    let named = ["nosuid", "nodev", "noexec"].into_iter().zip(is_set);
+    named.filter(|it| it.1).map(|it| it.0.to_owned()).collect()
+}
+
 /// Removes the note when the mount is over.
-pub(crate) struct Noted(PathBuf);
+pub(crate) struct Noted {
+    path: PathBuf,
+    /// systemd-tmpfiles does not clean a locked directory.
+    _directory: Option<fs::File>,
+}
 
 impl Drop for Noted {
     fn drop(&mut self) {
         // A note without a process is ignored by readers, so that a failure here costs nothing.
-        if let Err(error) = fs::remove_file(&self.0) {
-            tracing::debug!(path = %self.0.display(), %error, "cannot remove the mount's state file");
+        if let Err(error) = fs::remove_file(&self.path) {
+            tracing::debug!(path = %self.path.display(), %error, "cannot remove the mount's state file");
         }
     }
 }
 
+/// Where a new mount leaves its note.
 fn directory() -> PathBuf {
     if nix::unistd::geteuid().is_root() {
         return PathBuf::from("/run/heliofs");
     }
-    match std::env::var_os("XDG_RUNTIME_DIR") {
+    // `su` and batch systems pass on a directory of another user or host.
+    match std::env::var_os("XDG_RUNTIME_DIR").filter(|it| is_own(it.as_ref())) {
         Some(runtime) => Path::new(&runtime).join("heliofs"),
-        None => std::env::temp_dir().join(format!("heliofs-{}", nix::unistd::geteuid())),
+        None => temporary_directory(),
     }
 }
 
+fn temporary_directory() -> PathBuf {
+    std::env::temp_dir().join(format!("heliofs-{}", nix::unistd::geteuid()))
+}
+
+fn is_own(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|it| it.uid() == nix::unistd::geteuid().as_raw())
+}
+
+/// Where the notes of this user are. A mount from cron has another environment than a login.
+fn directories() -> BTreeSet<PathBuf> {
+    let user = nix::unistd::geteuid();
+    let usual = [
+        format!("/run/user/{user}/heliofs").into(),
+        temporary_directory(),
+    ];
+    let usual = usual.into_iter().filter(|it| !user.is_root() && is_own(it));
+    usual.chain([directory()]).collect()
+}
+
 impl MountNote {
+    /// Records what the token of `session` requires.
+    pub(crate) fn require_flags_of(&mut self, session: &meta_client::Session) {
+        let flags = session.welcome().flags.unwrap_or_default();
+        self.required_flags = Some(flag_names([flags.no_suid, flags.no_dev, flags.no_exec]));
+    }
+
+    /// The options that a remount must keep. For an earlier release, these are all that it has.
+    pub(crate) fn flags_to_keep(&self) -> Outcome<Vec<String>> {
+        if let Some(required) = &self.required_flags {
+            return Ok(required.clone());
+        }
+        let has = statvfs(&self.mount_point).while_("read the options of the mount")?;
+        let each = [FsFlags::ST_NOSUID, FsFlags::ST_NODEV, FsFlags::ST_NOEXEC];
+        Ok(flag_names(each.map(|flag| has.flags().contains(flag))))
+    }
+
     /// Leaves the note.
     pub(crate) fn leave(&self) -> Outcome<Noted> {
         self.write(true)
@@ -134,7 +185,11 @@ impl MountNote {
         let text = serde_json::to_vec(&note).while_("encode the mount's state file")?;
         fs::write(&part, text).while_(format_args!("write {}", part.display()))?;
         fs::rename(&part, &path).while_(format_args!("write {}", path.display()))?;
-        Ok(Noted(path))
+        let opened = fs::File::open(&directory).ok();
+        Ok(Noted {
+            path,
+            _directory: opened.filter(|it| it.try_lock_shared().is_ok()),
+        })
     }
 
     /// Removes the notes of killed mounts whose device number this mount has been given. That
@@ -162,7 +217,10 @@ impl MountNote {
     /// Removes the note and the socket that a killed mount has left. The caller has the lock.
     fn remove(&self) {
         fs::remove_file(self.socket()).ok();
-        drop(self.found_at.clone().map(Noted));
+        drop(self.found_at.clone().map(|path| Noted {
+            path,
+            _directory: None,
+        }));
     }
 
     /// The path of the mount's files without their extensions. The process id names them, which is
@@ -191,7 +249,7 @@ impl MountNote {
 
     /// If this file exists when the mount ends, the mount stores everything first, however long that takes.
     pub(crate) fn flush_marker(&self) -> PathBuf {
-        directory().join(format!("{}.flush", self.pid))
+        self.stem().with_file_name(format!("{}.flush", self.pid))
     }
 
     /// Where the process takes questions, see [`crate::locate::control`].
@@ -225,6 +283,21 @@ impl MountNote {
         self.mount_point == directory && (self.device.is_none() || self.device == there())
     }
 
+    /// Whether a bind mount or a container is known to keep it.
+    pub(crate) fn is_mounted_elsewhere(&self) -> bool {
+        // Another user's note could name any device.
+        if self.is_of_other_user {
+            return false;
+        }
+        match control::ask(self, Question::IsMounted).map(|it| it.is_mounted) {
+            Ok(Some(is_mounted)) => is_mounted,
+            // Earlier releases do not know the question.
+            _ => self.device.as_ref().is_some_and(|device| {
+                fuse_client::mount::mount_points_of(device).is_ok_and(|it| !it.is_empty())
+            }),
+        }
+    }
+
     /// Whether it was mounted at `directory`, and has a worker that only flushes.
     pub(crate) fn only_flushes_for(&self, directory: &Path) -> bool {
         self.mount_point == directory && self.device.as_deref() == Some(NO_DEVICE)
@@ -252,9 +325,15 @@ impl MountNote {
             return Ok(self.url.clone());
         };
         let (mut known, current): (_, MetaUrl) = (parse_list(&self.url)?, region.parse()?);
-        let mut peers = known.iter().flat_map(|it| &it.peers);
-        if !peers.any(|it| current.peers.contains(it)) {
-            known.push(current);
+        let is_current = |url: &&mut MetaUrl| url.peers.iter().any(|it| current.peers.contains(it));
+        match known.iter_mut().find(is_current) {
+            // The nodes that it was given may be down.
+            Some(url) => {
+                let mut learned = current.peers;
+                learned.retain(|it| !url.peers.contains(it));
+                url.peers.append(&mut learned);
+            }
+            None => known.push(current),
         }
         Ok(show_list(&known))
     }
@@ -393,8 +472,15 @@ pub(crate) fn all() -> Outcome<Vec<MountNote>> {
 }
 
 fn read_all() -> Outcome<Vec<MountNote>> {
-    let directory = directory();
-    let entries = match fs::read_dir(&directory) {
+    let mut notes = Vec::new();
+    for directory in directories() {
+        notes.extend(read_directory(&directory)?);
+    }
+    Ok(notes)
+}
+
+fn read_directory(directory: &Path) -> Outcome<Vec<MountNote>> {
+    let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error).while_(format_args!("read {}", directory.display())),

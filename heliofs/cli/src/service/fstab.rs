@@ -12,7 +12,8 @@ use std::process::Command;
 use heliofs_sdk::internal::mount_options::split;
 use meta_client::url;
 
-use crate::locate::{mounts, saved};
+use crate::locate::mounts::{self, MountNote};
+use crate::locate::saved;
 use crate::service::systemd;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::output;
@@ -134,6 +135,7 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
     }
     match (places.as_slice(), remount) {
         ([_, directory], Some(options)) => {
+            let options = with_required_flags(options, directory)?;
             // Once more, without a helper, and without what fstab and the mount table add: FUSE refuses options of its own then.
             let mut mount = Command::new("mount");
             mount
@@ -162,6 +164,16 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
             "usage: mount.heliofs helio://HOST[,HOST…]/VOLUME DIRECTORY [-o OPTIONS]",
         )),
     }
+}
+
+/// The kernel replaces all flags of a mount, and fstab does not name those of the access token.
+fn with_required_flags(options: String, directory: &OsStr) -> Outcome<String> {
+    let directory = mounts::resolve(directory.as_ref()).while_("find the mount point")?;
+    let mut options = vec![options];
+    for note in mounts::all()?.iter().filter(|it| it.is_there(&directory)) {
+        options.extend(note.flags_to_keep()?);
+    }
+    Ok(options.join(","))
 }
 
 /// Undoes what mount(8) does to a saved name that is also a file in its working directory. systemd
@@ -224,9 +236,15 @@ fn is_mounted(volume: &OsStr, directory: &OsStr, is_past: bool) -> Outcome<bool>
     let Ok(urls) = url::parse_list(&volume) else {
         return Ok(false);
     };
-    let urls = url::show_list(&urls);
+    // The note has the addresses of the volume's own meta store, and fstab may have those of another.
+    let is_meant = |note: &MountNote| {
+        let noted = url::parse_list(&note.url).unwrap_or_default();
+        noted
+            .iter()
+            .any(|it| urls.iter().any(|url| url.volume == it.volume))
+    };
     let mut notes = mounts::all()?.into_iter();
-    Ok(notes.any(|note| note.is_there(&directory) && note.url == urls))
+    Ok(notes.any(|note| note.is_there(&directory) && is_meant(&note)))
 }
 
 /// The options of a remount, without those that mount(8) has added from fstab and that only a new mount can change. `None`: it is

@@ -34,7 +34,14 @@ impl Options {
     /// `None`: the proxy has no certificate. `ca` is that of the command line, by which it also knows nodes.
     pub(crate) fn of_proxy(self, ca: Option<PathBuf>) -> Outcome<Option<Arc<Tls>>> {
         match self.tls_cert.is_none() && self.tls_key.is_none() && !self.tls_required {
-            true => Ok(None),
+            true => {
+                if ca.is_some() {
+                    tracing::warn!(
+                        "this proxy has no --tls-cert, so clients with --tls-ca cannot use it"
+                    );
+                }
+                Ok(None)
+            }
             false => self.resolve(Self::default(), ca),
         }
     }

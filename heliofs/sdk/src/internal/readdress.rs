@@ -92,6 +92,8 @@ pub async fn follow(
     let mut said = of(&welcome);
     let mut latest = Arc::clone(&welcome);
     let mut has_stopped = false;
+    // The cluster has named another address, and this process has kept one of its own.
+    let mut may_be_left = false;
     loop {
         tokio::select! {
             biased;
@@ -129,6 +131,10 @@ pub async fn follow(
         }
         let is_in_use = wanted.is_ok_and(|wanted| ways(&wanted) == ways(&in_use));
         if is_in_use && ways(&now) == ways(&said) && !has_stopped {
+            if may_be_left {
+                // A move marks the former bucket only after the switch.
+                stop_if_left(&open, &in_use.0, &welcome.prefix).await;
+            }
             continue;
         }
         has_stopped |= stop_if_renamed(&open, &said.0, &now.0);
@@ -147,6 +153,7 @@ pub async fn follow(
                         "this process keeps the credentials that it was given by flag, HELIOFS_ACCESS_KEY or `heliofs auth`"
                     );
                 }
+                may_be_left = (may_be_left || has_stopped) && reached.0.bucket != now.0.bucket;
                 (in_use, said, has_stopped) = (reached, now, false);
             }
             // Asked again at the next look.

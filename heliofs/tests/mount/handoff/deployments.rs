@@ -238,6 +238,36 @@ export -f worker
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_login_finds_the_mount_of_a_job_that_had_the_runtime_directory_of_another_user() {
+    const SCRIPT: &str = r#"
+as() { setpriv --reuid 1001 --regid 1001 --clear-groups env HOME=$PWD/1001 TMPDIR=$PWD/1001 XDG_RUNTIME_DIR=/run/user/$1 "${@:2}"; }
+echo "user:x:1001:1001::/:/bin/false" | cat /etc/passwd - >passwd
+mount --bind passwd /etc/passwd
+install -d -o 1001 -m 700 1001 1001/mnt /run/user/1001
+install -o 1001 -m 600 token 1001/token && chown -R 1001 bucket && chmod 755 /run/user
+as 0 bin/heliofs mount -d "$URL" 1001/mnt --token-file 1001/token
+as 1001 bin/heliofs losses 1001/mnt
+as 1001 bin/heliofs umount --flush 1001/mnt
+"#;
+    run_isolated(&cluster(), SCRIPT);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_upgrade_names_a_mount_that_only_a_bind_mount_keeps() {
+    const SCRIPT: &str = r#"
+mkdir first second
+bin/heliofs mount -d "$URL" first --token-file token
+mount --bind first second && umount -i first
+(bin/heliofs upgrade --all 2>&1 || true) | grep 'no longer attached'
+touch second/file
+bin/heliofs umount second
+"#;
+    run_isolated(&cluster(), SCRIPT);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn root_unmounts_the_mount_of_a_user_only_after_its_flush() {
     const SCRIPT: &str = r#"
 as() { setpriv --reuid 1001 --regid 1001 --clear-groups env HOME=$PWD/1001 XDG_RUNTIME_DIR=/run/user/1001 "$@"; }

@@ -118,6 +118,7 @@ impl Unflushed {
         to: u64,
     ) {
         self.pieces.tail.sent(to);
+        self.last_commit = Arc::downgrade(commit);
         self.pieces.send_in(commit, batches);
     }
 

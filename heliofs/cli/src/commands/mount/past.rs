@@ -76,7 +76,10 @@ pub(super) async fn mount(options: &Options, at: &str, mut note: MountNote, json
     (note.token_file, note.tls_ca) = (Some(past.token_file.clone()), None);
     note.at = Some(show_exact(past.time));
     let mut options = options.clone();
-    options.serving.settings.config.read_only = true;
+    let settings = &mut options.serving.settings;
+    settings.config.read_only = true;
+    // The temporary node knows nothing of what the access token requires.
+    (settings.no_suid, settings.no_dev) = (true, true);
     let served = serve_alone(&options, vec![past.target.clone()], note, json).await;
     served.and(past.close().await)
 }

@@ -183,7 +183,7 @@ fn other_spellings_and_repeated_options_have_their_documented_meaning() {
     for (list, flags) in [
         ("ro,rw,allow_other", "-r --allow-other"),
         ("async,defaults", ""),
-        ("sync,async", "--close-sync --dir-sync"),
+        ("sync,async", "--close-sync --dir-sync --write-sync"),
         ("dirsync,relatime", "--dir-sync --atime relatime"),
         ("atime", "--atime strictatime"),
         ("token-file=/t\r", "--token-file /t"),

@@ -12,12 +12,13 @@ use fuse_client::Mounted;
 use fuse_client::mount::channel::{Channel, is_connected};
 use fuse_client::mount::handoff::{Crashed, KERNEL_CACHES_FOR, SharedState, Snapshot};
 use fuse_client::mount::start::{Connected, Inherited};
+use heliofs_sdk::ErrorKind;
 use heliofs_sdk::internal::{Attached, Worker};
-use meta_client::Session;
+use meta_client::{Region, Session};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use prost::Message as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Options, announce, locate};
 use crate::cli::{Cli, Command};
@@ -152,6 +153,7 @@ impl Starting {
             identity,
         } = serving;
         note.device = Some(identity.device.clone()).filter(|it| !it.is_empty());
+        note.require_flags_of(&mounted.fs().session());
         let _noted = match is_first {
             true => Some(note.leave()?),
             // That is no reason to take the mount away from its programs.
@@ -231,12 +233,9 @@ impl Starting {
         );
         options.check_caches(&note.mount_point)?;
         log::name_volume(&targets[0].volume);
+        let deadline = Instant::now() + options.settings().wait_for_cluster;
         let regions = locate(options, targets, &mut note, &mut self.stop).await?;
-        let worker = Worker {
-            pid: self.start.keeper_pid,
-            ..Worker::default()
-        };
-        let attached = options.serving.attach(regions, &note, worker).await?;
+        let attached = self.attach_by(deadline, options, &regions, &note).await?;
         let session = attached.session.clone();
         let mounted = async {
             let shared = share_state(&attached)?;
@@ -271,6 +270,33 @@ impl Starting {
             session.detach().await;
         }
         mounted
+    }
+
+    /// After a power cut, the bucket may return later than the cluster.
+    async fn attach_by(
+        &mut self,
+        deadline: Instant,
+        options: &Options,
+        regions: &[Region],
+        note: &MountNote,
+    ) -> Outcome<Attached> {
+        loop {
+            let worker = Worker {
+                pid: self.start.keeper_pid,
+                ..Worker::default()
+            };
+            let attached = options
+                .serving
+                .attach(regions.to_vec(), note, worker, false);
+            let failure = match attached.await {
+                Err(it) if it.kind() == ErrorKind::Unavailable && Instant::now() < deadline => it,
+                attached => return attached,
+            };
+            tracing::info!(%failure, "waiting for the volume");
+            if timeout(super::LEADER_POLL, self.stop.wait()).await.is_ok() {
+                return Err(failure);
+            }
+        }
     }
 
     /// Takes the mount over. As much as possible is done before the predecessor pauses.
@@ -395,7 +421,11 @@ impl Starting {
             checks_buckets: !self.start.is_after_crash,
             buckets: identity.bucket_decisions(),
         };
-        let mut attached = options.serving.attach(regions, note, worker).await?;
+        let has_writes = self.start.is_after_crash && !identity.read_only;
+        let mut attached = options
+            .serving
+            .attach(regions, note, worker, has_writes)
+            .await?;
         let epoch = epoch(&attached.session).await;
         attached.session.detach().await;
         let (welcome, epoch) = (attached.session.welcome(), epoch?);

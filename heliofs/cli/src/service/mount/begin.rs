@@ -37,7 +37,7 @@ impl Serving {
         regions: Vec<Region>,
         note: &MountNote,
     ) -> Outcome<(Mounted, Counts)> {
-        let attached = self.attach(regions, note, Worker::default()).await?;
+        let attached = self.attach(regions, note, Worker::default(), false).await?;
         let session = attached.session.clone();
         let mounted = async {
             let connected = self.connect(&attached, note, None, false).await?;
@@ -50,17 +50,18 @@ impl Serving {
         mounted
     }
 
-    /// The first step of [`Serving::mount`].
+    /// The first step of [`Serving::mount`]. `has_writes` says that a crashed worker may have left
+    /// writes, which a mirror would reject.
     pub(crate) async fn attach(
         &self,
         regions: Vec<Region>,
         note: &MountNote,
         worker: Worker,
+        has_writes: bool,
     ) -> Outcome<Attached> {
         let place = note.mount_point.to_string_lossy().into_owned();
         let (regions, is_recovering) = (regions::collect(regions), !worker.checks_buckets);
-        // A mirror would reject the writes that a crashed worker has left.
-        if self.settings.needs_source || is_recovering && !self.settings.config.read_only {
+        if self.settings.needs_source || has_writes {
             regions.require_source();
         }
         attach_as(
@@ -94,6 +95,9 @@ impl Serving {
             let root = subdir::find(&attached.session, &attached.volume, path).await?;
             attached.coherence.set_root(root);
         }
+        attached
+            .coherence
+            .set_syncs_writes(self.settings.write_sync);
         if inherited.is_none() && background::is_child() && systemd::is_manager() {
             utab::mark_as_network(&attached.volume, &note.mount_point)?;
         }

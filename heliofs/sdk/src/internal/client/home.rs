@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use blockstore::{Bucket, CopyNews, SegmentStore, StoreOptions};
 use heliofs_cache::Group;
 use heliofs_proto::ids::VolumeId;
+use heliofs_proto::lineage::origin;
 use heliofs_proto::task::spawn_boxed;
 use heliofs_proto::v1::{StorageConfig, Welcome};
 use heliofs_vfs::Fs;
@@ -389,10 +390,19 @@ impl Arrival for Home {
         if now.named == named && !is_source_back {
             return Ok(());
         }
+        let is_same_volume = origin(&now.named.0) == origin(&named.0);
         let Some(mounted) = &mut now.mounted else {
             now.named = named;
             return Ok(());
         };
+        // Its inode numbers would name other files there.
+        if !is_same_volume {
+            return Err(
+                "the cluster now has another volume of this name: unmount it, or start the \
+                 program again"
+                    .to_owned(),
+            );
+        }
         let Some(fs) = mounted.fs.upgrade() else {
             return Err("it is being unmounted".to_owned());
         };

@@ -23,6 +23,7 @@ pub struct Settings {
     pub no_dev: bool,
     pub no_exec: bool,
     pub no_symfollow: bool,
+    pub write_sync: bool,
     pub token_file: Option<PathBuf>,
     pub tls_ca: Option<PathBuf>,
     pub passphrase_file: Option<PathBuf>,

@@ -85,6 +85,9 @@ const DURABILITY: &[Definition] = &[
         .aliases(&["dirsync", "sync"]).opposite("no-dir-sync").for_pods()
         .help("With --deferred or --writeback: still make every namespace operation wait for its \
                commit"),
+    switch("write-sync", |to| to.write_sync = true)
+        .aliases(&["sync"]).opposite("no-write-sync").for_pods()
+        .help("Make every write as durable as fsync, as O_SYNC does"),
     value("flush-age", "TIME", |to, it| set(&mut to.config.flush_age, flush_age(it)))
         .by_default("1s").for_pods()
         .help("Flush buffered writes after this time at the latest"),

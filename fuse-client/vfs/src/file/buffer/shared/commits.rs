@@ -4,6 +4,7 @@
 //! reply. So the outcome is always either in the log or in the cluster's reply cache.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::v1;
@@ -44,6 +45,7 @@ impl Commit {
 pub(crate) struct CommitEntry {
     id: u64,
     entry: Mutex<Entry>,
+    is_outdated: AtomicBool,
 }
 
 impl CommitEntry {
@@ -53,7 +55,13 @@ impl CommitEntry {
         Arc::new(Self {
             id: entry.id(),
             entry: Mutex::new(entry),
+            is_outdated: AtomicBool::new(false),
         })
+    }
+
+    /// Its data needs a condition that the commit lacks.
+    pub(crate) fn outdate(&self) {
+        self.is_outdated.store(true, Ordering::SeqCst);
     }
 
     pub(in crate::file::buffer) fn id(&self) -> u64 {
@@ -73,5 +81,9 @@ impl CommandRecorder for CommitEntry {
     fn replied(&self, reply: &v1::Reply) {
         let commit = Commit::with_reply(reply);
         self.entry.lock().set(Record::Commit(commit));
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::SeqCst)
     }
 }
