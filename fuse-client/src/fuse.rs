@@ -324,7 +324,7 @@ impl Filesystem for Adapter {
                 // As a write, ftruncate fails after a lost lock.
                 if let Some((size, handle)) = changes.size.zip(handle) {
                     let is_cut = !fs.refresher().may_extend(ino.0, size + 1);
-                    if fs.file(handle.0)?.is_cleanup(caller.pid, is_cut) {
+                    if fs.file(handle.0)?.is_cleanup(caller.pid, is_cut)? {
                         return fs.get_attr(ino.0).await;
                     }
                 } else if changes.size.is_some() {

@@ -170,6 +170,21 @@ impl PlainBucket {
             .boxed()
     }
 
+    /// Whether the place has an object or the marker of a directory. It is not a stable API.
+    ///
+    /// Errors: `Denied`, `Unavailable`.
+    #[doc(hidden)]
+    pub async fn exists(&self) -> Result<bool, StoreError> {
+        let mut cursor = Cursor::below(&self.place.prefix);
+        while !cursor.has_ended() {
+            let page = self.requests.page(&self.client, &mut cursor).await?;
+            if !page.objects.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether the server is a `heliofs gateway` of any release. It is not a stable API.
     ///
     /// Errors: `Denied` if the place may not be listed, `Unavailable`.

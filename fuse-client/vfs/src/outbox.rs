@@ -150,10 +150,8 @@ impl Outbox {
         };
         let _turn = self.admit(&op).await?;
         check.await?;
-        if matches!(op, Op::Rename(_) | Op::Link(_) | Op::Unlink(_)) {
-            // If the caller has given up meanwhile, the names may belong to newer files by now.
-            cancel::check()?;
-        }
+        // If the caller has given up meanwhile, its successor may have changed these files by now.
+        cancel::check()?;
         let begun = Instant::now();
         let (session, retry) = (self.cx.session(), self.prepare_retry(&op, None));
         let send = |op| session.mutate_while_awaited(caller, op, cancel::requested());

@@ -153,8 +153,7 @@ pub enum Action {
 pub struct Report {
     /// The counters. Single objects can fail in a run that finishes.
     pub summary: Summary,
-    /// An error if a listing failed, the checkpoint could not be written, or the first 100 objects
-    /// all failed.
+    /// An error if a listing failed, or the checkpoint could not be written.
     pub end: Result<End>,
 }
 
@@ -411,7 +410,11 @@ async fn check_source(source: &Place, destination: &Place, options: &Options) ->
             return Ok(());
         }
     }
-    if source.is_prefix() {
+    if let Some(bucket) = source.bucket().filter(|_| source.is_prefix()) {
+        // A folder that earlier runs have drained still has its marker.
+        if !options.rules.delete_dst && bucket.exists().await? {
+            return Ok(());
+        }
         return Err(
             Error::new(format!("there are no objects under {}", source.shown()))
                 .hint("check that SRC is correct"),

@@ -272,6 +272,7 @@ fn a_source_with_only_markers_or_a_trash_is_empty() {
         s3.put(&format!("b/from/{key}"), content.as_bytes());
         sync(&s3.url("b/from/"), &s3.url("to/"), "--delete-dst").failure(1, "no objects");
         assert_eq!(s3.keys("to/"), ["to/kept"]);
+        sync(&s3.url("b/from/"), &s3.url("to/"), "--delete-src").success();
     }
 }
 

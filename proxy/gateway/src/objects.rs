@@ -19,8 +19,8 @@ pub mod list;
 mod location;
 pub mod name;
 pub mod parts;
-pub mod private;
-mod put;
+mod private;
+pub mod put;
 pub mod read;
 
 use std::collections::BTreeMap;

@@ -4,6 +4,7 @@
 //! cached, and with it whatever other hosts have added. The request is the same as for `ftruncate`.
 //! Source: fuse_direct_IO.
 
+use crate::errno::{Errno, FsResult};
 use crate::process::current_call;
 
 /// The calls that write, other than those of io_uring, which can also truncate.
@@ -32,15 +33,18 @@ pub(crate) enum DirectWrites {
 impl DirectWrites {
     /// Whether no program has asked for the truncation that `thread` waits for. `is_cut` says that
     /// its size is below any that the kernel may have.
-    pub(crate) fn explains_truncation(self, thread: u32, is_cut: bool) -> bool {
+    ///
+    /// Errors: it cannot be told. The kernel ignores that error, and a program can call again.
+    pub(crate) fn explains_truncation(self, thread: u32, is_cut: bool) -> FsResult<bool> {
         if self == Self::Never {
-            return false;
+            return Ok(false);
         }
         // After EFAULT the mount has seen no write, so only /proc can tell.
         match current_call(thread) {
-            Some(libc::SYS_ftruncate) => false,
-            Some(call) if WRITES.contains(&call) => true,
-            _ => self == Self::Failed && !is_cut,
+            Some(libc::SYS_ftruncate) => Ok(false),
+            Some(call) if WRITES.contains(&call) => Ok(true),
+            _ if self == Self::Failed && !is_cut => Err(Errno::IO),
+            _ => Ok(false),
         }
     }
 }

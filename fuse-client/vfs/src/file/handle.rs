@@ -147,7 +147,7 @@ impl FileHandle {
 
     /// Whether the truncation that `thread` waits for only cleans up after such a write.
     #[doc(hidden)]
-    pub fn is_cleanup(&self, thread: u32, is_cut: bool) -> bool {
+    pub fn is_cleanup(&self, thread: u32, is_cut: bool) -> crate::errno::FsResult<bool> {
         let writes = *self.direct_writes.lock();
         if writes == DirectWrites::Failed {
             self.note_direct_write(false);

@@ -107,7 +107,7 @@ impl KernelSide<'_> {
         let Some(known) = dentries.lock().directory_at(name) else {
             return lookup.await;
         };
-        let generation = self.0.cx.generation();
+        let (generation, is_current) = (self.0.cx.generation(), dentries.lock().is_current(name));
         let looked = lookup.await;
         let mut dentries = dentries.lock();
         if dentries.directory_at(name) != Some(known) {
@@ -121,7 +121,7 @@ impl KernelSide<'_> {
             }
             // After an error, older kernels detach all mounts below the directory. They do not cache
             // this entry, so the request for its attributes reports the error instead.
-            (Err(Errno::IO), Some(attr)) => Ok(Looked::Found(Entry {
+            (Err(Errno::IO), Some(attr)) if is_current => Ok(Looked::Found(Entry {
                 attr,
                 at: Position::START,
                 generation,

@@ -38,7 +38,7 @@ impl Kernel {
         if how.truncate
             && flags & libc::O_ACCMODE == libc::O_RDONLY
             && may_be_sandboxed(caller.pid)
-            && (Box::pin(self.names.get_attr(ino)).await).is_ok_and(|it| it.attr.size > 0)
+            && Box::pin(self.names.get_attr(ino)).await?.attr.size > 0
         {
             return Err(Errno::ACCESS);
         }

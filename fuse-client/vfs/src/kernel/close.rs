@@ -16,7 +16,6 @@ use crate::file::buffer::fence::Fence;
 use crate::file::handle::{FileHandle, UsedBy};
 use crate::file::inode::Inode;
 use crate::process::{process_of, user_of};
-use crate::write::flusher::RECALL_WAIT;
 
 impl Kernel {
     /// `thread` is the caller, or 0 if that is not known.
@@ -53,20 +52,7 @@ impl Kernel {
         self.sync_for(file, 0).await
     }
 
-    /// The same at a release. No program waits for that, so nothing interrupts it, but the data must
-    /// be protected before other hosts stop waiting for it.
-    pub(super) async fn sync_released(&self, file: &FileHandle) -> FsResult<()> {
-        let mut sync = std::pin::pin!(self.sync_or_protect(file));
-        if let Ok(synced) = tokio::time::timeout(RECALL_WAIT / 2, &mut sync).await {
-            return synced;
-        }
-        if !file.is_writable || file.inode.state().writers > 1 {
-            return sync.await;
-        }
-        futures::join!(Box::pin(self.data.protect(&file.inode)), sync).1
-    }
-
-    /// Like [`Self::sync_or_protect`], for a known thread. Its process may only have inherited the descriptor.
+    /// The same for a known thread. Its process may only have inherited the descriptor.
     async fn sync_for(&self, file: &FileHandle, thread: u32) -> FsResult<()> {
         let protect = || async {
             if file.is_writable && !self.is_bystander(&file.inode, thread) {

@@ -422,7 +422,7 @@ impl Kernel {
         if unsafe_data
             && self.close_flushes(&file)
             && !self.data.may_defer(inode)
-            && let Err(error) = self.sync_released(&file).await
+            && let Err(error) = self.sync_or_protect(&file).await
         {
             // It stays buffered, the flusher tries again, and the open at the server stays with it.
             self.cx.log_of(inode.ino, move |path| {

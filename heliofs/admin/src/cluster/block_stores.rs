@@ -81,7 +81,7 @@ pub async fn open_again(
                 volume.name,
                 error.message()
             ))
-            .hint("create another block store for it; `heliofs config --bucket` moves a volume")
+            .hint("create another block store for it; `heliofs config --bucket` moves a volume, with --abandon-bucket if objects are lost")
         })?;
     }
     Ok(now)

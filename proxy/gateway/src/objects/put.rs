@@ -193,10 +193,17 @@ impl Objects {
             let error = match self.grow(op).await {
                 Ok(reply) => {
                     let attr = reply.attr.unwrap_or_default();
-                    if reply.created {
-                        self.hand_over(&attr, sources).await?;
+                    let object = Object::of(attr, &put.etag);
+                    if reply.created
+                        && let Err(error) = self.hand_over(&attr, sources).await
+                    {
+                        // A repeated copy would replace this one, and keep its owner.
+                        let is_it =
+                            |it: Option<&Object>| it.map(Object::version) == Some(object.version());
+                        Box::pin(self.remove(bucket, key, Some(&is_it))).await?;
+                        return Err(error.into());
                     }
-                    return Ok(Object::of(attr, &put.etag));
+                    return Ok(object);
                 }
                 Err(error) => error,
             };

@@ -135,6 +135,14 @@ impl Dentries {
         dentry.is_directory.then_some(dentry.ino)
     }
 
+    /// Whether no name of its directory was revoked since the kernel was told of this one.
+    pub(crate) fn is_current(&mut self, (parent, name): Name<'_>) -> bool {
+        self.known(parent).is_some_and(|directory| {
+            let entry = directory.entries.get(name);
+            entry.is_some_and(|it| directory.changed < Some(it.told))
+        })
+    }
+
     /// The directories in which the kernel knows a name of the inode.
     pub(crate) fn parents(&self, ino: u64) -> Vec<u64> {
         let names = self.0.get(&ino).into_iter().flat_map(|node| &node.names);

@@ -118,7 +118,13 @@ pub(super) async fn run(
     .await?;
     let replayed = job.replay().await?;
     if present.mirror.is_none() {
-        name_later_snapshots(job, name, replayed.replica.at().time).await?;
+        let time = replayed.replica.at().time;
+        if let Err(error) = name_later_snapshots(job, name, time).await {
+            let why = error.message();
+            job.progress.note(&format!(
+                "note: cannot tell which snapshots this drops: {why}"
+            ));
+        }
     }
     let status = lineage::backup_status(job.cluster, name).await?;
     let mut begin = v1::LoadBegin {

@@ -69,11 +69,7 @@ impl Choice {
 
     fn covers(&self, removal: &Removal, path: Option<&String>) -> bool {
         let in_hour = |hour: &String| removal.hour.starts_with(hour.as_bytes());
-        // A database is not whole without its log.
-        let is_log =
-            |path: &str, of: &str| matches!(path.strip_prefix(of), Some("-wal" | "-journal"));
-        let below =
-            |above: &String| path.is_some_and(|it| is_below(it, above) || is_log(it, above));
+        let below = |above: &String| path.is_some_and(|path| is_below(path, above));
         let only_removals = self.hours.is_empty() && self.paths.is_empty();
         (!only_removals || self.removals.is_empty())
             && (self.hours.is_empty() || self.hours.iter().any(in_hour))
@@ -101,8 +97,17 @@ impl Choice {
                 }
             }
         }
+        // A database is not whole without its log. One that was written later is another database's.
+        for (path, database) in last.iter().filter(|it| self.paths.contains(it.0)) {
+            let (log, removed) = (Some(format!("{path}-wal")), removals[*database].time);
+            let is_its = |at: &usize| {
+                paths[*at] == log && removals[*at].written.is_some_and(|it| Some(it) <= removed)
+            };
+            chosen.extend((0..removals.len()).rfind(is_its));
+        }
         chosen.extend(last.into_values());
         chosen.sort_unstable();
+        chosen.dedup();
         chosen
     }
 
@@ -225,8 +230,11 @@ mod tests {
 
     #[test]
     fn a_database_is_chosen_with_its_log() {
-        let names = ["db", "db-wal", "db-old"];
-        let removals = names.map(|name| removal("2026-11-22-07", 1, 12, name));
+        let names = ["db", "db-wal", "db-journal", "db-wal"];
+        let mut removals = names.map(|name| removal("2026-11-22-07", 1, 12, name));
+        for (removal, written) in removals.iter_mut().zip([1, 2, 2, 4]) {
+            (removal.written, removal.time) = (Some(written), Some(written.max(3)));
+        }
         let paths = names.map(|name| Some(format!("/{name}")));
         let choice = Choice::parse(&["/db".to_owned()]).unwrap();
         assert_eq!(choice.choose(&removals, &paths), [0, 1]);

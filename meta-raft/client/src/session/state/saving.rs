@@ -110,7 +110,7 @@ impl State {
         let locks = self.locks.held().into_iter().filter_map(|held| held.lock);
         SessionState {
             passed_over: self.welcome.passed_over,
-            seen: Some(self.seen.into()),
+            seen: Some(self.seen.max(self.began).into()),
             next_attempt,
             next_sequence: self.window.acknowledged_below(),
             locks: locks.collect(),
