@@ -109,6 +109,8 @@ impl Follower {
     /// Loads the volume, and says why; returns its id.
     pub(crate) async fn load(&mut self, why: String) -> Result<VolumeId, Failed> {
         self.expect_members_know_loads().await?;
+        // Later, the response would wait behind the records on a slow link.
+        let source_cluster = self.source.status().await?.cluster_id;
         let mut copy = self.source.copy_volume(&self.names.source).await?;
         let begin = match copy.next().await?.and_then(|frame| frame.begin) {
             Some(begin) => begin,
@@ -123,7 +125,6 @@ impl Follower {
         known(record.settings.as_ref())?;
         let volume = VolumeId(record.id);
         self.expect_disk_space(volume)?;
-        let source_cluster = self.source.status().await?.cluster_id;
         let position = begin.position.map(Position::from).unwrap_or_default();
         let served = self.found().and_then(|served| served.mirror);
         if served.is_some_and(|mirror| mirror.state() == MirrorState::Following) {

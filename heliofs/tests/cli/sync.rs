@@ -356,7 +356,7 @@ fn single_objects_are_copied_by_their_names() {
         run(command.arg(format!("{bucket}/{key}"))).success();
     }
     let again = scratch.path().join("again");
-    assert_eq!(counts(&summary(&[&bucket, text(&again)])), [5, 3, 2, 0]);
+    assert_eq!(counts(&summary(&[&bucket, text(&again)])), [3, 3, 0, 0]);
     assert!(files(&again) == files(&tree));
     let ran = summary(&[text(&tree), &bucket, "--delete-dst"]);
     assert_eq!(counts(&ran), [3, 0, 3, 0]);

@@ -421,7 +421,7 @@ impl Starting {
             checks_buckets: !self.start.is_after_crash,
             buckets: identity.bucket_decisions(),
         };
-        let has_writes = self.start.is_after_crash && !identity.read_only;
+        let has_writes = self.start.is_after_crash && identity.may_have_written();
         let mut attached = options
             .serving
             .attach(regions, note, worker, has_writes)

@@ -77,6 +77,9 @@ pub(crate) struct Identity {
     tied_buckets: Vec<String>,
     #[prost(string, repeated, tag = "21")]
     following_buckets: Vec<String>,
+    /// Whether any session of the mount could write. Earlier releases do not record it.
+    #[prost(bool, optional, tag = "22")]
+    could_write: Option<bool>,
 }
 
 /// A cluster as the worker knows it by now. Its nodes may have moved, or a promotion may have led to it.
@@ -179,12 +182,19 @@ impl Identity {
         let welcome = session.welcome();
         self.regions = session.regions().into_iter().map(known).collect();
         self.session = Some(session.identity());
+        let can_write = !welcome.mirror && !welcome.read_only;
+        self.could_write = Some(can_write || self.could_write == Some(true));
         self.epoch = self.epoch.max(session.seen().epoch.0);
         (self.directory, self.buckets) = (welcome.directory, buckets_of(&welcome));
         let slots = blockstore::cache::slots::in_use().into_iter();
         self.cache_slots = slots
             .map(|it| it.into_os_string().into_encoded_bytes())
             .collect();
+    }
+
+    /// Whether the previous worker may have left writes.
+    pub(crate) fn may_have_written(&self) -> bool {
+        !self.read_only && self.could_write != Some(false)
     }
 
     /// Whether the previous worker used all of these tokens.
