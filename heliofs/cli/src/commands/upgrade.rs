@@ -120,9 +120,9 @@ fn prepare(list: &str) -> Outcome<String> {
 }
 
 fn find(options: &Options) -> Outcome<Vec<MountNote>> {
-    let mut notes = mounts::all()?;
+    let (mut notes, is_all) = (mounts::all()?, options.mount_point.is_none());
     notes.extend(mounts::of_other_users());
-    notes.retain(|note| note.is_there(&note.mount_point) || note.is_mounted_elsewhere());
+    notes.retain(|note| note.is_there(&note.mount_point) || is_all && note.is_only_bound());
     // The sort is stable, so one's own note wins over another user's for the same place.
     notes.sort_by(|one, other| one.mount_point.cmp(&other.mount_point));
     notes.dedup_by(|one, other| {
@@ -132,8 +132,7 @@ fn find(options: &Options) -> Outcome<Vec<MountNote>> {
         return Ok(notes);
     };
     let mount_point = mounts::resolve(typed).while_(format_args!("find {}", typed.display()))?;
-    let device = fuse_client::device_at(&mount_point);
-    notes.retain(|note| note.is_there(&mount_point) || device.is_some() && note.device == device);
+    notes.retain(|note| note.mount_point == mount_point);
     if notes.is_empty() {
         return Err(Failure::new(format!("{} is not the mount point of one of your heliofs mounts", mount_point.display()))
             .hint("`findmnt -t fuse.heliofs` lists the mounts; only root and the user who mounted one can upgrade it"));

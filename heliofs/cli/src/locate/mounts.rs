@@ -283,19 +283,19 @@ impl MountNote {
         self.mount_point == directory && (self.device.is_none() || self.device == there())
     }
 
-    /// Whether a bind mount or a container is known to keep it.
-    pub(crate) fn is_mounted_elsewhere(&self) -> bool {
-        // Another user's note could name any device.
-        if self.is_of_other_user {
-            return false;
-        }
-        match control::ask(self, Question::IsMounted).map(|it| it.is_mounted) {
-            Ok(Some(is_mounted)) => is_mounted,
-            // Earlier releases do not know the question.
-            _ => self.device.as_ref().is_some_and(|device| {
-                fuse_client::mount::mount_points_of(device).is_ok_and(|it| !it.is_empty())
-            }),
-        }
+    /// Whether a bind mount keeps it, given that it has left its mount point.
+    pub(crate) fn is_only_bound(&self) -> bool {
+        let is_bound = |device: &String| {
+            fuse_client::mount::mount_points_of(device).is_ok_and(|it| !it.is_empty())
+        };
+        // Another user's note could name any device, and an ended mount's may have been reused.
+        !self.is_of_other_user
+            && self.device.as_ref().is_some_and(is_bound)
+            && match control::ask(self, Question::IsMounted) {
+                Ok(answer) => answer.is_mounted != Some(false),
+                // Earlier releases do not know the question.
+                Err(error) => control::is_no_answer(&error),
+            }
     }
 
     /// Whether it was mounted at `directory`, and has a worker that only flushes.
